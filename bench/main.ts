@@ -11,6 +11,7 @@ import { branchCreation } from './branches/branch-creation.ts';
 import { bulkInsert } from './storage/bulk-insert.ts';
 import { catchUp } from './storage/catch-up.ts';
 import { busyBranches } from './compute/busy-branches.ts';
+import { busyParent } from './branches/busy-parent.ts';
 import { overload } from './compute/overload.ts';
 import { changes } from './storage/changes.ts';
 import { cluster } from './cluster/cluster.ts';
@@ -103,6 +104,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   'upload-interval': uploadInterval,
   'nested-branches': nestedBranches,
   'new-branch': newBranch,
+  'busy-parent': busyParent,
   changes,
   masks,
   'masks-large-refresh': masksLargeRefresh,

@@ -4,6 +4,7 @@ import { promisify } from 'node:util';
 
 const run = promisify(execFile);
 const WITHOUT_CONNECTING = /tps = ([\d.]+) \(without initial connection time\)/;
+const ENDLESS_SECONDS = 365 * 24 * 3600;
 
 /** Exits if pgbench is not installed, before anything is measured. */
 export function requirePgbench(): void {
@@ -40,6 +41,22 @@ export function tpsWithConnecting(connectionString: string, args: readonly strin
     String(seconds),
     ...args,
   ]);
+}
+
+/** Runs `work` while pgbench runs with `args`. Rejects if pgbench ends before `work` does. */
+export async function besidePgbench<T>(
+  connectionString: string,
+  args: readonly string[],
+  work: () => Promise<T>,
+): Promise<T> {
+  const running = run('pgbench', ['-n', '-T', String(ENDLESS_SECONDS), ...args, connectionString]);
+  const ended = running.then(() => Promise.reject(new Error('pgbench has ended early')));
+  try {
+    return await Promise.race([work(), ended]);
+  } finally {
+    running.child.kill();
+    await ended.catch(() => {});
+  }
 }
 
 async function measured(rate: RegExp, connectionString: string, args: readonly string[]): Promise<number> {

@@ -13,6 +13,7 @@ import { type Lsn, parseLsn } from '../../src/postgres/lsn.ts';
 import { baseDirectoriesIn } from '../../test/end-to-end/compute/base-directories.ts';
 import { runCommand } from '../../test/harness/cli.ts';
 import { TestPlatform, withoutVerification } from '../../test/harness/platform.ts';
+import { type DiskAccount, diskAccountOf } from './disk-account.ts';
 import { elapsedMs } from './measure.ts';
 
 /**
@@ -213,6 +214,10 @@ export class BenchedPlatform {
     // du fails when a file is removed while it runs, but still prints its totals.
     const { stdout } = await promisify(execFile)('sh', ['-c', 'du -scB1 "$@" || true', 'du', dataDir, runDir]);
     return Number.parseInt(stdout.trimEnd().split('\n').at(-1)!, 10);
+  }
+
+  diskAccount(): DiskAccount {
+    return diskAccountOf([this.#platform.dataDir, this.#platform.runDir]);
   }
 
   connect(connectionString: string): Promise<Client> {
