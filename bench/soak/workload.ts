@@ -70,7 +70,8 @@ export class SoakWorkload {
     await this.#api('PATCH', '', { project: { history_retention_seconds: retentionSeconds } });
     await this.#platform.psql(
       `CREATE TABLE people WITH (fillfactor = 90) AS SELECT id, 'user' || id || '@shop.test' AS email,
-        'Ann Lee' || id % 997 AS name, repeat('x', 60) AS pad, 0 AS visits FROM generate_series(1, ${this.#rowCount}) id;
+        'Ann Lee' || id % 997 AS name, repeat('x', 60) AS pad, 0 AS visits
+      FROM generate_series(1, ${this.#rowCount}) id;
       ALTER TABLE people ADD PRIMARY KEY (id)`,
     );
     const database = new URL(this.#platform.connectionString).pathname.slice(1);

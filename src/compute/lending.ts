@@ -28,7 +28,7 @@ export interface RunningLenderOptions {
   readonly signal: AbortSignal;
 }
 
-/** A command of the shim (shim/lending/stamps.c). It waits for running truncations, so it needs a session of its own. */
+/** A command of the shim (shim/lending/stamps.c). It can wait for truncations, so it needs a session of its own. */
 const STAMP_DIRTY_BUFFERS = "LOAD 'strata: stamp dirty buffers'";
 const DISCARD_POLL_MS = 100;
 /**

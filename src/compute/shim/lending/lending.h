@@ -47,7 +47,7 @@ void stamps_note_write(const struct file_key *key, uint32_t first, uint32_t end)
 void stamps_note_fetch(const struct file_key *key, uint32_t first, uint32_t end, uint64_t lsn);
 /* Stamps a whole relation with the WAL insert position. Call before truncating, deleting or renaming its file. */
 void stamps_note_removal(const struct file_key *key);
-/* Stamps the page of each dirty shared buffer with an LSN after the WAL insert position. Call in a primary's backend. */
+/* Stamps the page of each dirty shared buffer with an LSN after the WAL insert position. Call in a backend. */
 void stamps_note_dirty_buffers(void);
 /* Returns an LSN at or after the last write of the block to its file. */
 uint64_t stamp_of_page(const struct stamps *stamps, const struct map_entry *entry, uint32_t block);
