@@ -170,6 +170,11 @@ export const ROWS: readonly Row[] = [
     tests: [],
     onEveryMajor: endToEnd('branches/borrowed-pages'),
   },
+  {
+    paths: ['src/compute/shim/interrupt', 'src/compute/shim/wal/cancel'],
+    tests: [],
+    onEveryMajor: endToEnd('storage/cancelled-reads'),
+  },
   { paths: ['src/control/'], tests: [...PLATFORM, 'src/control/'] },
   { paths: ['src/orchestration/', 'src/platform/', 'src/cli/'], tests: [...PLATFORM, 'src/cli/'] },
 

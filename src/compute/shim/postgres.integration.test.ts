@@ -450,6 +450,19 @@ test('a fetch timeout fails only the statement, with an I/O error', async () => 
   );
 });
 
+test('a timeout and a fast shutdown end the wait for a pageserver that refuses connections', async (context) => {
+  const { client, postgres } = await startCold({ STRATA_FETCH_TIMEOUT_MS: '300000' });
+  await client.query('select from wide limit 0');
+  await server.stop();
+  context.after(() => server.start());
+  const read = 'select sum(length(text)) from wide';
+  await assert.rejects(client.query(`set local statement_timeout = 200; ${read}`), { code: '57014' });
+  const reading = assert.rejects(client.query(read), { code: '57P01' });
+  await sleep(300);
+  assert.equal(await postgres.stop('fast', 20_000), true);
+  await reading;
+});
+
 test('backends that wait for the pageserver exit when their postmaster is killed', async (context) => {
   const { client, cluster, postgres } = await startCold({ STRATA_FETCH_TIMEOUT_MS: '300000' });
   const clients = [client, await connectTo(cluster)];

@@ -10,6 +10,7 @@
  *   internals/      what the shim knows about Postgres, which server.h declares
  *   autogroup.c     new processes inherit a lowered CPU priority
  *   hold.c          a postmaster that starts before its data directory is complete
+ *   interrupt.c     a cancel, a timeout or a termination ends a wait for storage
  *   memory.c        shared memory that ends with the server
  *   memory-limit.c  fails queries that exceed the compute's memory limit
  */
@@ -156,6 +157,23 @@ void hold_end(void);
 /* --- autogroup.c --- */
 
 void autogroup_load(void);
+
+/* --- interrupt.c --- */
+
+enum wait_kind { WAIT_UNINTERRUPTIBLE, WAIT_RELATION_READ, WAIT_OTHER };
+
+/* Declares the kind of the waits until the end of the enclosing block. Such blocks cannot be nested. */
+#define WAIT_AS(kind) \
+	__attribute__((cleanup(interrupt_end_wait))) const enum wait_kind declared_wait = interrupt_begin_wait(kind)
+enum wait_kind interrupt_begin_wait(enum wait_kind kind);
+void interrupt_end_wait(const enum wait_kind *kind);
+/*
+ * Returns true if the wait must pause, because Postgres has an interrupt to process or a blocked signal may request
+ * one. The caller releases its claims and unblocks signals before it calls `interrupt_fails_call`.
+ */
+bool interrupt_is_possible(void);
+/* Returns true, with errno set, if the wrapped call must fail now so that Postgres processes an interrupt. */
+bool interrupt_fails_call(void);
 
 /* --- memory.c --- */
 

@@ -73,6 +73,7 @@ test('layouts.h and symbols.h hold only declaration macros, with no unexpected U
   assert.deepEqual({ status, rest: stdout.trim() }, { status: 0, rest: '' });
 
   assert.deepEqual(tables.match(/(?<!\* {3})UNCHECKED\(.*/g), [
+    'UNCHECKED(VARYING(READ_CRITICAL_SECTIONS, BY_MAJOR(0, 0, 0, 1, 1)))',
     'UNCHECKED(STRUCT(RelIdCacheEnt,',
     'UNCHECKED(WHOLE_STRUCT(SeqTableData,',
     'UNCHECKED(STRUCT(GUCHashEntry,',

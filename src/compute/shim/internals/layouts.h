@@ -98,6 +98,8 @@ WHOLE_STRUCT(ErrorContextCallback,
 	METHOD(void, callback, (void *argument))
 	FIELD(void *, arg))
 CALLBACK(void, emit_log_hook_type, (ErrorData *error))
+/* The critical sections that Postgres enters only to read into a buffer (pgaio_io_perform_synchronously). */
+UNCHECKED(VARYING(READ_CRITICAL_SECTIONS, BY_MAJOR(0, 0, 0, 1, 1)))
 
 /* --- Catalogs and privileges: catalog/, utils/fmgroids.h, miscadmin.h --- */
 

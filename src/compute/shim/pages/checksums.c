@@ -375,7 +375,6 @@ static bool fetch_page(const struct file_key *key, uint32_t block, uint64_t lsn,
 	    .block = block_of_fork(key, block),
 	    .count = 1,
 	};
-	pages_await_prefetched();
 	for (int64_t deadline_ms = now_ms() + config.fetch_timeout_ms;; pause_ms(RETRY_MS)) {
 		sigset_t signals;
 		block_signals(&signals);
@@ -429,8 +428,13 @@ static int repair(int fd, uint32_t block, uint64_t slot, uint64_t found_lsn)
 	 */
 	if (run_of(slot) == current_run() || (found_lsn > lsn && found_lsn <= atomic_load(&map_use->written_lsn)))
 		return fail_read(key, block, ", and has changed since the start: restart the endpoint to fetch it again");
-	if (!fetch_page(key, block, lsn, page))
+	pages_await_prefetched();
+	WAIT_AS(WAIT_RELATION_READ);
+	if (!fetch_page(key, block, lsn, page)) {
+		if (interrupt_fails_call())
+			return -1;
 		return fail_read(key, block, ", and the pageserver did not return it: restart the endpoint to fetch it again");
+	}
 	stamps_note_fetch(key, block, block + 1, lsn);
 	return replace_page(fd, block, slot, page);
 }

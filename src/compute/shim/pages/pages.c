@@ -16,7 +16,8 @@
  * base or for the local file.
  *
  * A call fails with EIO if no page arrives for `config.fetch_timeout_ms`, if the pageserver returns errors for
- * REFUSED_PATIENCE_MS, or if the postmaster dies while the call waits.
+ * REFUSED_PATIENCE_MS, or if the postmaster dies while the call waits. A read also fails if its statement is cancelled
+ * (interrupt.c). Writes and truncations are never interrupted.
  */
 #define _GNU_SOURCE
 #include <errno.h>
@@ -166,7 +167,7 @@ static uint32_t claim_run(const struct map_entry *entry, uint32_t first, uint32_
 }
 
 /*
- * Waits until no other process is fetching, writing or evicting the page. Returns false if the deadline passes first.
+ * Waits until no other process is fetching, writing or evicting the page. Returns false if `is_overdue` ends the wait.
  */
 static bool wait_for_claim(_Atomic uint8_t *state, int64_t deadline_ms)
 {
@@ -689,17 +690,18 @@ static int give_up(const struct map_entry *entry, uint32_t block, const char *re
 
 /*
  * Called when a page read reaches its deadline. If the pageserver is downloading or rebuilding a layer, extends the
- * deadline and returns true.
+ * deadline and returns true. Also returns true if a signal has interrupted the check, which must then be repeated.
  */
 static bool keeps_waiting(int64_t *deadline_ms)
 {
 	sigset_t signals;
 	block_signals(&signals);
 	bool is_repairing = wire_is_repairing(now_ms() + HELLO_TIMEOUT_MS);
+	bool is_interrupted = interrupt_is_possible();
 	restore_signals(&signals);
 	if (is_repairing)
 		*deadline_ms = now_ms() + config.fetch_timeout_ms;
-	return is_repairing;
+	return is_repairing || is_interrupted;
 }
 
 static int time_out(const struct map_entry *entry, uint32_t block, const char *cause)
@@ -734,7 +736,7 @@ static void end_wait(const int64_t *start_us) { pages_waited_us += now_us() - *s
 /* Adds the time until the end of the enclosing block to `pages_waited_us`. */
 #define COUNT_AS_WAIT __attribute__((cleanup(end_wait))) const int64_t wait_start_us = now_us()
 
-int pages_ensure(int fd, uint32_t first, uint32_t end)
+static int ensure(int fd, uint32_t first, uint32_t end, enum wait_kind kind)
 {
 	struct open_file *file = &open_files[fd];
 	const struct map_entry *entry = file->entry;
@@ -747,6 +749,7 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 		return 0;
 	}
 	COUNT_AS_WAIT;
+	WAIT_AS(kind);
 	evict_count_reads(end - first, count_missing(entry, first, end));
 	int saved = errno;
 	bool continues_read = first == file->read_end;
@@ -763,6 +766,8 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 		if (!absent) {
 			if (wait_for_claim(&map_states(entry)[block], deadline_ms))
 				continue;
+			if (interrupt_fails_call())
+				return -1;
 			if (is_orphaned())
 				return give_up(entry, block, POSTMASTER_DIED);
 			if (!keeps_waiting(&deadline_ms))
@@ -787,6 +792,8 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 			refused_since_ms = backoff_ms = 0;
 			continue;
 		}
+		if (interrupt_fails_call())
+			return -1;
 		if (is_orphaned())
 			return give_up(entry, block, POSTMASTER_DIED);
 		if (now >= deadline_ms && result != WIRE_LOST)
@@ -805,6 +812,8 @@ int pages_ensure(int fd, uint32_t first, uint32_t end)
 	}
 }
 
+int pages_ensure(int fd, uint32_t first, uint32_t end) { return ensure(fd, first, end, WAIT_RELATION_READ); }
+
 void pages_prefetch(int fd, uint32_t first, uint32_t end)
 {
 	const struct map_entry *entry = open_files[fd].entry;
@@ -812,6 +821,7 @@ void pages_prefetch(int fd, uint32_t first, uint32_t end)
 	if (first >= end || pages_all_readable(entry, first, end) || now_ms() < no_prefetch_before_ms)
 		return;
 	COUNT_AS_WAIT;
+	WAIT_AS(WAIT_OTHER);
 	int saved = errno;
 	sigset_t signals;
 	block_signals(&signals);
@@ -847,6 +857,7 @@ void pages_prefetch(int fd, uint32_t first, uint32_t end)
 
 void pages_await_prefetched(void)
 {
+	WAIT_AS(WAIT_RELATION_READ);
 	sigset_t signals;
 	block_signals(&signals);
 	int64_t deadline_ms = now_ms() + config.fetch_timeout_ms / 3 + 1;
@@ -861,7 +872,7 @@ int pages_pin(int fd, uint32_t first, uint32_t end)
 {
 	do {
 		pages_unshare(open_files[fd].entry, first, end);
-		if (pages_ensure(fd, first, end) != 0)
+		if (ensure(fd, first, end, WAIT_UNINTERRUPTIBLE) != 0)
 			return -1;
 	} while (!pages_all_pinned(open_files[fd].entry, first, end));
 	return 0;

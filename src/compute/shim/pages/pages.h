@@ -144,8 +144,8 @@ enum page_place pages_place(const struct map_entry *entry, uint32_t block);
 void pages_unshare(const struct map_entry *entry, uint32_t first, uint32_t end);
 
 /*
- * Makes blocks [first, end) readable, in the local file or in the base. On failure, returns -1 with errno set to EIO or
- * to the error of the local write.
+ * Makes blocks [first, end) readable, in the local file or in the base. On failure, returns -1 with errno set to EIO,
+ * to ECANCELED after an interrupt, or to the error of the local write.
  */
 int pages_ensure(int fd, uint32_t first, uint32_t end);
 /* The total time that this process has spent fetching absent pages, or waiting for them. */
@@ -343,7 +343,10 @@ int wire_fd(void);
 uint64_t wire_generation(void);
 /* Returns true if this process has outlived its postmaster. No other process would then end its waits. */
 bool is_orphaned(void);
-/* Returns true if a wait for a page must end, because its deadline has passed or the postmaster has died. */
+/*
+ * Returns true if a wait for a page must end, because its deadline has passed, the postmaster has died or Postgres may
+ * have an interrupt to process.
+ */
 bool is_overdue(int64_t deadline_ms);
 int64_t now_ms(void);
 void pause_ms(int64_t duration_ms);

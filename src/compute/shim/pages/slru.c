@@ -21,6 +21,7 @@
 #include "slru.h"
 
 #define MAX_PAUSE_MS 500
+#define LOCK_RETRY_MS 1
 #define REFUSED_PATIENCE_MS 3000
 
 /* The SLRU directories. The array index is the number by which the pageserver identifies each. */
@@ -81,8 +82,13 @@ static enum wire_result fill(int fd, uint32_t slru, uint32_t segment, int64_t de
 	snprintf(path, sizeof path, "/proc/self/fd/%d", fd);
 	int target = real.open(path, O_RDWR | O_CLOEXEC);
 	enum wire_result result = WIRE_OK;
-	while (target >= 0 && flock(target, LOCK_EX) != 0 && errno == EINTR)
-		;
+	while (target >= 0 && flock(target, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK) {
+		if (is_overdue(deadline_ms)) {
+			real.close(target);
+			return WIRE_LOST;
+		}
+		pause_ms(LOCK_RETRY_MS);
+	}
 	if (target < 0)
 		*error = errno;
 	/*
@@ -105,6 +111,7 @@ int slru_opened(const char *path, int fd)
 	uint32_t slru, segment, count;
 	if (fd < 0 || !find(path, &slru, &segment) || !is_marked(fd, &count))
 		return fd;
+	WAIT_AS(WAIT_OTHER);
 	int saved = errno, error = 0;
 	int64_t deadline_ms = now_ms() + config.fetch_timeout_ms, backoff_ms = 5;
 	for (;;) {
@@ -123,7 +130,10 @@ int slru_opened(const char *path, int fd)
 		pause_ms(backoff_ms);
 		backoff_ms = backoff_ms * 2 > MAX_PAUSE_MS ? MAX_PAUSE_MS : backoff_ms * 2;
 	}
-	shim_log("cannot get %s at %X/%X", path, (unsigned)(clean_lsn() >> 32), (unsigned)clean_lsn());
+	if (error == 0 && interrupt_fails_call())
+		error = errno;
+	else
+		shim_log("cannot get %s at %X/%X", path, (unsigned)(clean_lsn() >> 32), (unsigned)clean_lsn());
 	real.close(fd);
 	errno = error != 0 ? error : EIO;
 	return -1;

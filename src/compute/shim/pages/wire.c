@@ -6,8 +6,9 @@
  *   server: {u32 status, u32 message length, message}
  *   then requests and responses as in format.h, responses in the order of requests
  *
- * The socket is blocking, with a receive timeout of one tick so that deadlines are checked. Any error or unexpected
- * response drops the connection, and its outstanding requests are retried on a new one.
+ * The socket is blocking, with a receive timeout of one tick so that deadlines and interrupts are checked. Any error,
+ * unexpected response or abandoned wait drops the connection, so a late response is never read. The outstanding
+ * requests are retried on a new connection.
  */
 #define _GNU_SOURCE
 #include <arpa/inet.h>
@@ -28,7 +29,7 @@
 
 /* TCP_USER_TIMEOUT: a dead peer is detected when sent data stays unacknowledged for this long. */
 #define USER_TIMEOUT_MS 10000
-#define TICK_MS 500
+#define TICK_MS 100
 #define CONNECT_TIMEOUT_MS 5000
 #define MAX_TOKEN_BYTES 4096
 
@@ -55,7 +56,7 @@ int64_t now_ms(void)
 
 bool is_orphaned(void) { return config.postmaster != 0 && getpid() != config.postmaster && !is_postmasters_child(); }
 
-bool is_overdue(int64_t deadline_ms) { return now_ms() >= deadline_ms || is_orphaned(); }
+bool is_overdue(int64_t deadline_ms) { return now_ms() >= deadline_ms || is_orphaned() || interrupt_is_possible(); }
 
 /* Closes the socket, unless other code has already closed it and reused its descriptor number. */
 static void forget_connection(void)
@@ -133,11 +134,12 @@ static int connect_to(const struct sockaddr *address, socklen_t length, int64_t 
 		return -1;
 	if (outgoing_connect(fd, address, length) != 0) {
 		int error = errno;
+		if (deadline_ms > now_ms() + CONNECT_TIMEOUT_MS)
+			deadline_ms = now_ms() + CONNECT_TIMEOUT_MS;
 		while (error == EINPROGRESS || error == EINTR) {
-			int64_t left = deadline_ms - now_ms();
 			struct pollfd waited = {.fd = fd, .events = POLLOUT};
-			int ready = left <= 0 ? 0 : poll(&waited, 1, (int)(left > CONNECT_TIMEOUT_MS ? CONNECT_TIMEOUT_MS : left));
-			if (ready < 0 && errno == EINTR)
+			int ready = poll(&waited, 1, TICK_MS);
+			if ((ready == 0 || (ready < 0 && errno == EINTR)) && !is_overdue(deadline_ms))
 				continue;
 			socklen_t size = sizeof error;
 			if (ready <= 0 || getsockopt(fd, SOL_SOCKET, SO_ERROR, &error, &size) != 0)

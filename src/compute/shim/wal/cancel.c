@@ -7,7 +7,7 @@
  * Cancels and expired timeouts arrive as SIGINT. While interrupts are held off, this wait is the only place where
  * Postgres acts on a cancel. A cancel that arrives during a holdoff is therefore deferred, and a timer redelivers it
  * until the holdoff has ended. It then cancels whatever follows the wait, such as the rest of a procedure. Other
- * holdoffs are short.
+ * holdoffs are short, unless they include a wait for a page, which takes the deferred cancel itself (interrupt.c).
  *
  * A cancel can also arrive just before the holdoff begins. Every commit, PREPARE TRANSACTION, and end of a prepared
  * transaction calls gettimeofday between that point and its wait (RecordTransactionCommit and PrepareTransaction in
@@ -28,6 +28,7 @@
 #include <unistd.h>
 
 #include "../sessions/hooks.h"
+#include "wal.h"
 
 #define COMES_AGAIN_MS 10
 
@@ -82,6 +83,12 @@ static void pass_on(void)
 		postgres_action.sa_sigaction(SIGINT, &(siginfo_t){.si_signo = SIGINT}, NULL);
 	else
 		postgres_action.sa_handler(SIGINT);
+}
+
+void cancel_deliver_deferred(void)
+{
+	if (is_kept)
+		pass_on();
 }
 
 static void on_interrupt(int signal)

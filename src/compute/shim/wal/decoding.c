@@ -186,7 +186,8 @@ static bool fetch_segment(const char *name)
 	if (outgoing_connect(fd, (struct sockaddr *)&address, sizeof address) == 0 &&
 	    real.send(fd, name, strlen(name), MSG_NOSIGNAL) > 0) {
 		struct pollfd agent = {.fd = fd, .events = POLLIN};
-		while (poll(&agent, 1, ANSWER_POLL_MS) <= 0 && !ProcDiePending && is_postmasters_child())
+		while (poll(&agent, 1, ANSWER_POLL_MS) <= 0 && !ProcDiePending && is_postmasters_child() &&
+		       !interrupt_is_possible())
 			;
 		if (real.recv(fd, &answer, 1, MSG_DONTWAIT) != 1)
 			answer = 0;
@@ -206,9 +207,10 @@ int decoding_opened(const char *path, int flags, int fd)
 	if ((flags & O_ACCMODE) != O_RDONLY || !is_decoder() || !wal_is_segment(path, &start))
 		return fd;
 	if (fd < 0 && errno == ENOENT) {
+		WAIT_AS(WAIT_OTHER);
 		if (fetch_segment(strrchr(path, '/') + 1))
 			fd = real.open(path, flags);
-		else
+		else if (!interrupt_fails_call())
 			errno = ENOENT;
 	}
 	if (fd >= 0) {

@@ -17,6 +17,11 @@ void wal_await_room(const char *path, int flags);
  */
 bool wal_is_segment(const char *path, uint64_t *start);
 
+/* --- cancel.c --- */
+
+/* Passes a deferred query cancel to Postgres, if there is one. No commit may be waiting for the quorum. */
+void cancel_deliver_deferred(void);
+
 /* --- disk.c --- */
 
 void disk_load(void);
