@@ -109,14 +109,15 @@ export function encodeBasebackup(backup: Basebackup): { header: BasebackupHeader
   const files = [...backup.files, ...decodingFiles];
   assert.equal(controlFile.length, CONTROL_FILE_SIZE, 'a control file is 8192 bytes');
   const table = Buffer.alloc(relations.length * RELATION_SIZE);
+  const view = new DataView(table.buffer, table.byteOffset, table.length);
   relations.forEach((relation, i) => {
     const at = i * RELATION_SIZE;
-    table.writeUInt32LE(relation.spc, at);
-    table.writeUInt32LE(relation.db, at + 4);
-    table.writeUInt32LE(relation.rel, at + 8);
+    view.setUint32(at, relation.spc, true);
+    view.setUint32(at + 4, relation.db, true);
+    view.setUint32(at + 8, relation.rel, true);
     table[at + 12] = relation.fork;
     table[at + 13] = relation.sourceFork;
-    table.writeUInt32LE(relation.blocks, at + 16);
+    view.setUint32(at + 16, relation.blocks, true);
   });
   const header: BasebackupHeader = {
     ...position,
@@ -139,14 +140,15 @@ export function decodeBasebackup(header: BasebackupHeader, attachment: Buffer): 
     throw new RangeError(`basebackup attachment has ${attachment.length} bytes, but its header specifies ${length}`);
   }
   const relations: BasebackupRelation[] = [];
+  const view = new DataView(attachment.buffer, attachment.byteOffset, tableEnd);
   for (let at = CONTROL_FILE_SIZE; at < tableEnd; at += RELATION_SIZE) {
     relations.push({
-      spc: attachment.readUInt32LE(at),
-      db: attachment.readUInt32LE(at + 4),
-      rel: attachment.readUInt32LE(at + 8),
+      spc: view.getUint32(at, true),
+      db: view.getUint32(at + 4, true),
+      rel: view.getUint32(at + 8, true),
       fork: attachment[at + 12]!,
       sourceFork: attachment[at + 13]!,
-      blocks: attachment.readUInt32LE(at + 16),
+      blocks: view.getUint32(at + 16, true),
     });
   }
   let at = tableEnd;

@@ -23,7 +23,7 @@ import { WalIndexError } from '../timeline/wal-index.ts';
 import { resolveLsn } from '../timeline/wal-search.ts';
 import type { ChangedRanges } from './changed-ranges.ts';
 import { ownerOf, pathOf } from './changes.ts';
-import { countAll } from './storage-sizes.ts';
+import { growth } from './storage-sizes.ts';
 
 const CHANGED_SHARE_MAX = 0.1;
 /**
@@ -71,10 +71,7 @@ export async function chooseBase(
     // base is sized for the relation data of the first compute that uses it. If this branch has since dropped much
     // data, the base would have no space for that data, which other branches still need. The base is then created at
     // this compute's own LSN.
-    if (
-      changed !== undefined &&
-      (await countAll(ownerOf(timeline, earlier.lsn), earlier.lsn)) <= totalBlocks + blocksMax
-    ) {
+    if (changed !== undefined && -(await growth(timeline, earlier.lsn, lsn)) <= blocksMax) {
       return { point: earlier, obsolete, changed };
     }
   }

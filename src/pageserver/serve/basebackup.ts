@@ -30,6 +30,13 @@ import { startupSegments, withStartupPages } from './startup-pages.ts';
 const FIRST_NORMAL_XID = 3;
 const LAST_XID = 2 ** 32 - 1;
 
+export interface BasebackupOptions {
+  readonly timelineId?: string;
+  readonly isWhole?: boolean;
+  /** The result of `storedForks` at the basebackup's LSN, if the caller has it. */
+  readonly forks?: readonly BasebackupRelation[];
+}
+
 export class BasebackupError extends Error {
   override name = 'BasebackupError';
 }
@@ -41,7 +48,7 @@ export class BasebackupError extends Error {
 export function takeBasebackup(
   timeline: IndexedTimeline,
   lsn: Lsn,
-  { timelineId, isWhole = true }: { readonly timelineId?: string; readonly isWhole?: boolean } = {},
+  { timelineId, isWhole = true, forks }: BasebackupOptions = {},
 ): Basebackup {
   const { reader } = timeline;
   const position = resolveLsn(timeline, lsn);
@@ -58,7 +65,7 @@ export function takeBasebackup(
   const version = toPgVersion(reader.pgVersion);
   const { unseenXid: _, ...state } = decodeCheckpointState(stateBytes);
   const started = isWhole ? undefined : startupSegments(state.checkPoint, version);
-  const { files, ...rest } = filesAt(reader, lsn, started);
+  const { files, ...rest } = filesAt(reader, lsn, started, forks);
   return {
     ...state,
     checkPoint: withNewestCommitTimestamp(state),
@@ -80,6 +87,7 @@ export function filesAt(
   reader: Pick<TimelineReader, 'pgVersion' | 'getImage' | 'scan'>,
   lsn: Lsn,
   wanted?: ReadonlySet<string>,
+  forks: readonly BasebackupRelation[] = storedForks(reader, lsn),
 ): Pick<Basebackup, 'databases' | 'files' | 'absentFiles' | 'relations'> {
   const version = toPgVersion(reader.pgVersion);
   const maps = reader.scan(prefixRange(KEY_KIND.database), lsn);
@@ -98,7 +106,7 @@ export function filesAt(
       ...originFiles(reader, lsn),
     ],
     absentFiles: slrus.absentFiles,
-    relations: relationForks(reader, lsn),
+    relations: withEmptyUnlogged(forks),
   };
 }
 
@@ -164,8 +172,9 @@ function originFiles(reader: Pick<TimelineReader, 'scan'>, lsn: Lsn): Basebackup
   return [{ path: ORIGINS_FILE_PATH, bytes: encodeOriginsFile(progress) }];
 }
 
-function relationForks(reader: Pick<TimelineReader, 'scan'>, lsn: Lsn): BasebackupRelation[] {
-  const found = reader.scan(prefixRange(KEY_KIND.relationSize), lsn).map(([{ spc, db, rel, fork }, size]) => ({
+/** Returns the relation forks that storage has at `lsn`, in ascending order. */
+export function storedForks(reader: Pick<TimelineReader, 'scan'>, lsn: Lsn): BasebackupRelation[] {
+  return reader.scan(prefixRange(KEY_KIND.relationSize), lsn).map(([{ spc, db, rel, fork }, size]) => ({
     spc,
     db,
     rel,
@@ -173,6 +182,9 @@ function relationForks(reader: Pick<TimelineReader, 'scan'>, lsn: Lsn): Baseback
     sourceFork: fork,
     blocks: size.readUInt32LE(0),
   }));
+}
+
+function withEmptyUnlogged(found: readonly BasebackupRelation[]): BasebackupRelation[] {
   // For an unlogged relation, replace the other forks with a main fork that is copied from the init fork. Keys are
   // sorted, so the relation's other forks come directly before its init fork.
   const relations: BasebackupRelation[] = [];

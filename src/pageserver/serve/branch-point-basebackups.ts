@@ -4,9 +4,11 @@
  */
 import { encodeBasebackup } from '../../api/basebackup.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
+import { whenCached } from '../disk/kernel-cache.ts';
 import { Indexed } from '../timeline/indexed-timeline.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import { takeBasebackup } from './basebackup.ts';
+import { ForkLists } from './fork-lists.ts';
 
 const ENTRIES_MAX = 8;
 const ENTRY_BYTES_MAX = 1024 * 1024;
@@ -26,15 +28,21 @@ interface Entry {
 export class BranchPointBasebackups {
   /** The most recently used entry is first. */
   #entries: Entry[] = [];
+  readonly #forkLists = new ForkLists();
 
   /** Returns the encoded basebackup of any timeline at `lsn`. The caller must not change it. */
-  take(timeline: Timeline, lsn: Lsn, { isWhole }: { readonly isWhole: boolean }): Encoded {
+  async take(timeline: Timeline, lsn: Lsn, { isWhole }: { readonly isWhole: boolean }): Promise<Encoded> {
     const { ancestor, timelineId } = timeline;
-    const build = (): Encoded => encodeBasebackup(takeBasebackup(new Indexed(timeline), lsn, { timelineId, isWhole }));
+    const build = async (): Promise<Encoded> => {
+      // A whole basebackup is for an export or a check of the stored data, which must not depend on a cache.
+      const listed = isWhole === false ? { forks: await this.#forkLists.at(timeline, lsn) } : {};
+      const options = { timelineId, isWhole, ...listed };
+      return encodeBasebackup(await whenCached(() => takeBasebackup(new Indexed(timeline), lsn, options)));
+    };
     if (isWhole !== false || ancestor === undefined || lsn !== timeline.index.ancestor?.lsn) return build();
     timeline.assertReadable(lsn);
     const found = this.#entries.find((entry) => entry.lsn === lsn && entry.ancestor.deref() === ancestor);
-    const entry = found ?? { ancestor: new WeakRef(ancestor), lsn, encoded: build() };
+    const entry = found ?? { ancestor: new WeakRef(ancestor), lsn, encoded: await build() };
     if (entry.encoded.attachment.length <= ENTRY_BYTES_MAX)
       this.#entries = [entry, ...this.#entries.filter((other) => other !== entry)].slice(0, ENTRIES_MAX);
     return entry.encoded;

@@ -168,13 +168,13 @@ export class ChangeScan {
    * Returns the next size change in fork order, or undefined at the end. For callers that need only sizes; do not mix
    * with `next`.
    */
-  async nextSize(): Promise<NonNullable<ForkChanges['size']> | undefined> {
+  async nextSize(): Promise<(NonNullable<ForkChanges['size']> & { readonly fork: RelationFork }) | undefined> {
     const sizes = this.#sizes;
     if (!sizes.isReady) await sizes.prepare();
     const key = sizes.current;
     if (key === undefined) return undefined;
     sizes.advance();
-    return this.#sizesOf(key);
+    return { fork: key, ...(await this.#sizesOf(key)) };
   }
 
   /** Returns the number of SLRU pages that changed in the scanned LSN range. */
@@ -309,7 +309,7 @@ function blocksAfter({ fork: { spc, db, rel, fork }, blk }: BlockPosition): KeyR
   return { start: nextKey(relationBlockKey(spc, db, rel, fork, blk ?? 0xffffffff)), end: BLOCKS.end };
 }
 
-function compareForks(a: RelationFork, b: RelationFork): number {
+export function compareForks(a: RelationFork, b: RelationFork): number {
   return a.spc - b.spc || a.db - b.db || a.rel - b.rel || a.fork - b.fork;
 }
 

@@ -100,7 +100,7 @@ export class StorageSizes {
 }
 
 /** Returns the net change in the timeline's total number of relation blocks between two LSNs. */
-async function growth(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn): Promise<number> {
+export async function growth(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn): Promise<number> {
   if (fromLsn === toLsn) return 0;
   const scan = new ChangeScan(timeline, { fromLsn, toLsn, sliceMs: SLICE_MS });
   let blocks = 0;
@@ -111,7 +111,7 @@ async function growth(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn): Promise<num
 }
 
 /** Counts all relation blocks at `lsn` by reading every fork size. */
-export async function countAll(timeline: Timeline, lsn: Lsn): Promise<number> {
+async function countAll(timeline: Timeline, lsn: Lsn): Promise<number> {
   let blocks = 0;
   let sliceStartMs = performance.now();
   for (const key of await whenCached(() => timeline.keys(SIZES, lsn))) {
