@@ -39,6 +39,7 @@ import { majorUpgrade } from './branches/major-upgrade.ts';
 import { formatTable, type Row } from './harness/measure.ts';
 import { manyProjects } from './branches/many-projects.ts';
 import { masks, masksLargeRefresh } from './branches/masks.ts';
+import { manyTables } from './branches/many-tables.ts';
 import { mergeSchema } from './branches/merge-schema.ts';
 import { merging } from './branches/merging.ts';
 import { metadataLatency } from './cluster/metadata-latency.ts';
@@ -109,6 +110,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   masks,
   'masks-large-refresh': masksLargeRefresh,
   'many-projects': manyProjects,
+  'many-tables': manyTables,
   merging,
   'merge-schema': mergeSchema,
   'fast-forward': fastForward,
