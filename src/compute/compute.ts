@@ -477,7 +477,8 @@ export class Compute extends BaseCompute {
       try {
         if (keptLsn !== undefined && !isTooLarge) {
           sealStamps(this.pageMap);
-          keepCache(cacheDir, this.instanceDir, { ...key, endLsn: keptLsn }, await writeManifest(this.instanceDir));
+          const manifestCrc = await writeManifest(this.instanceDir, environment.user);
+          keepCache(cacheDir, this.instanceDir, { ...key, endLsn: keptLsn }, manifestCrc);
           this.#hasKeptCache = true;
         }
       } catch (error) {

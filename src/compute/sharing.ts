@@ -5,7 +5,7 @@ import { ownTurn } from '../base/concurrency/own-turn.ts';
 import type { ComputeEnvironment, ComputeOptions } from './compute-options.ts';
 import type { BaseGroup, BaseUse, BaseUser } from './pgdata/bases.ts';
 import { type InstanceTarget, toRelationFork, writePageMap } from './pgdata/data-directory.ts';
-import type { PageMap } from './pgdata/page-map.ts';
+import type { PageMapHeader } from './pgdata/page-map.ts';
 
 /**
  * Calls `writeDirectory` while the pageserver chooses a base, and then writes the page map. Yields to the event loop
@@ -37,7 +37,7 @@ export async function writeSharedInstance(
 }
 
 /** Returns the base of a kept cache, if that base still exists. */
-export function reattachBase(options: ComputeOptions, { baseId }: PageMap): BaseUse | undefined {
+export function reattachBase(options: ComputeOptions, { baseId }: PageMapHeader): BaseUse | undefined {
   const user = userOf(options);
   return baseId === undefined || user === undefined ? undefined : options.environment.bases.reattach(user, baseId);
 }

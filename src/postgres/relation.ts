@@ -71,6 +71,11 @@ export function relationSegmentPath(file: RelationFile, version: PgVersion): str
   return file.segment === 0 ? path : `${path}.${file.segment}`;
 }
 
+/** The name of a segment's file within its database directory. */
+export function relationFileName({ rel, fork, segment }: RelationFile): string {
+  return `${rel}${FORK_SUFFIXES[fork]}${segment === 0 ? '' : `.${segment}`}`;
+}
+
 /** The directory of a database in a tablespace (GetDatabasePath). */
 export function databasePath(spc: number, db: number, version: PgVersion): string {
   if (spc === GLOBAL_TABLESPACE) return 'global';

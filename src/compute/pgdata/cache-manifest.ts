@@ -1,9 +1,10 @@
 /**
  * The manifest of a kept cache: what its files were at the suspend. A wake uses the cache only if they are the same.
- * The shim verifies the pages of relation files when it reads them, so the manifest has only their sizes.
+ * The shim verifies the pages of relation files when it reads them, so the manifest has only their sizes. Those of
+ * logged relations in `base/` are in a file of their own, and the shim checks them at first use (relation-sizes.ts).
  *
- * `<instance>/manifest.json` is `{version: 1, files: {PATH: DESCRIPTION}}`, and the cache's mark has its CRC-32. Paths
- * are relative to the instance. The descriptions are:
+ * `<instance>/manifest.json` is `{version: 1, files: {PATH: DESCRIPTION}, listedAtMs: {PATH: CTIME}, sizesCrc}`, and
+ * the cache's mark has its CRC-32. Paths are relative to the instance. The descriptions are:
  *
  *   a directory                                   "directory"
  *   a relation file                               its size
@@ -12,14 +13,28 @@
  *   the control file, and any other file in data  its size and CRC-32
  *
  * It leaves out the configuration files, which each start writes, and WAL, whose records have checksums.
+ *
+ * `listedAtMs` has the change time of each database directory. While that is the same, no file has been added or
+ * removed, and a wake does not list the directory. Otherwise, it compares all of the directory's files. Releases up to
+ * 0.14 wrote neither `listedAtMs` nor `sizesCrc`, and have all relation files in `files`.
  */
-import { closeSync, lstatSync, openSync, readdirSync, readFileSync, readSync, writeFileSync } from 'node:fs';
-import { join } from 'node:path';
+import {
+  closeSync,
+  existsSync,
+  lstatSync,
+  openSync,
+  readdirSync,
+  readFileSync,
+  readSync,
+  writeFileSync,
+} from 'node:fs';
+import { dirname, join } from 'node:path';
 import { crc32 } from 'node:zlib';
 import { sharedTurn } from '../../base/concurrency/own-turn.ts';
-import { parseRelationPath, type RelationFile } from '../../postgres/relation.ts';
+import { DEFAULT_TABLESPACE, parseRelationPath, type RelationFile } from '../../postgres/relation.ts';
 import { checksumDirectoryOf } from './page-checksums.ts';
-import { pageMapCrc } from './page-map.ts';
+import { type FileOwner, pageMapCrc, sealPageMap, unloggedRelationsOf } from './page-map.ts';
+import { readUncheckedFiles, type SizedFile, SIZES_FILE, writeRelationSizes } from './relation-sizes.ts';
 
 export type CacheCondition =
   | { readonly kind: 'intact' }
@@ -30,12 +45,20 @@ export type CacheCondition =
 
 type Descriptions = Record<string, string>;
 
+interface Manifest {
+  readonly version: number;
+  readonly files: Descriptions;
+  readonly listedAtMs?: Readonly<Record<string, number>>;
+  readonly sizesCrc?: number;
+}
+
 export const MANIFEST_FILE = 'manifest.json';
 export const PAGE_MAP_FILE = 'pages.map';
 export const CONTROL_FILE = 'pg_control';
 const VERSION = 1;
 const DATA_PREFIX = 'data/';
 const LEFT_OUT = /^data\/(pg_wal|[^/]+\.conf)$/;
+const DATABASE_DIRECTORY = /^data\/base\/\d+$/;
 const STICKY_BIT = 0o1000;
 /**
  * The longest time for which checksumming a kept cache runs before it yields to the event loop. Longer stretches would
@@ -45,21 +68,58 @@ const TURN_MS = 5;
 const buffer = Buffer.allocUnsafeSlow(256 * 1024);
 
 /** Writes the manifest of a cleanly stopped compute's directory, and returns the manifest's CRC. */
-export async function writeManifest(instanceDir: string): Promise<number> {
-  const files = await describeInstance(instanceDir);
+export async function writeManifest(instanceDir: string, owner: FileOwner | undefined): Promise<number> {
+  const pageMap = join(instanceDir, PAGE_MAP_FILE);
+  sealPageMap(pageMap);
+  const unlogged = unloggedRelationsOf(pageMap);
+  const unchecked = readUncheckedFiles(instanceDir);
+  const sized = [...unchecked.values()];
+  const listedAtMs: Record<string, number> = {};
+  const listDatabase = (directory: string): string[] => {
+    listedAtMs[directory] = lstatSync(`${instanceDir}/${directory}`).ctimeMs;
+    const paths = list(instanceDir, directory).filter((path) => !unchecked.has(path.slice(DATA_PREFIX.length)));
+    for (const path of paths) {
+      const file = path.endsWith('_init') ? relationFileAt(path) : undefined;
+      if (file !== undefined) unlogged.add(`${file.db}/${file.rel}`);
+    }
+    return paths;
+  };
+  const takeLogged = (path: string): boolean => {
+    const file = relationFileAt(path);
+    if (file?.spc !== DEFAULT_TABLESPACE || unlogged.has(`${file.db}/${file.rel}`)) return false;
+    const { spc, db, rel, fork, segment } = file;
+    sized.push({ spc, db, rel, fork, segment, sizeBytes: lstatSync(`${instanceDir}/${path}`).size });
+    return true;
+  };
+  const files = await describeInstance(instanceDir, listDatabase, takeLogged);
   const unreadable = Object.keys(files).find((path) => files[path]!.startsWith('unreadable'));
   if (unreadable !== undefined) throw new Error(`${join(instanceDir, unreadable)} is ${files[unreadable]}`);
-  const text = JSON.stringify({ version: VERSION, files });
+  const sizesCrc = writeRelationSizes(instanceDir, sized, owner);
+  const text = JSON.stringify({ version: VERSION, files, listedAtMs, sizesCrc } satisfies Manifest);
   writeFileSync(join(instanceDir, MANIFEST_FILE), text, { mode: 0o600 });
   return crc32(text);
 }
 
 export async function checkManifest(instanceDir: string, manifestCrc: number | undefined): Promise<CacheCondition> {
   if (manifestCrc === undefined) return { kind: 'unverifiable' };
-  const expected = readManifest(instanceDir, manifestCrc);
-  if (expected === undefined) return { kind: 'corrupt', paths: [MANIFEST_FILE] };
-  const found = await describeInstance(instanceDir);
+  const manifest = readManifest(instanceDir, manifestCrc);
+  if (manifest === undefined) return { kind: 'corrupt', paths: [MANIFEST_FILE] };
+  const { files: expected, listedAtMs, sizesCrc } = manifest;
+  const areSizesIntact = hasSizes(instanceDir, sizesCrc);
+  const listed = Map.groupBy(Object.keys(expected), (path) => dirname(path));
+  let sized: ReadonlyMap<string, SizedFile> | undefined;
+  const found = await describeInstance(instanceDir, (directory) => {
+    // Without the sizes, the cache is rebuilt, and only the files in the manifest can still be used.
+    if (!areSizesIntact || lstatSync(`${instanceDir}/${directory}`).ctimeMs === listedAtMs?.[directory])
+      return listed.get(directory) ?? [];
+    const prefix = `${directory.slice(DATA_PREFIX.length)}/`;
+    for (const [path, { sizeBytes }] of (sized ??= readUncheckedFiles(instanceDir))) {
+      if (path.startsWith(prefix)) expected[DATA_PREFIX + path] = String(sizeBytes);
+    }
+    return list(instanceDir, directory);
+  });
   const paths = Object.keys({ ...expected, ...found }).filter((path) => expected[path] !== found[path]);
+  if (!areSizesIntact) paths.push(SIZES_FILE);
   return paths.length === 0 ? { kind: 'intact' } : { kind: 'corrupt', paths };
 }
 
@@ -68,25 +128,44 @@ export function relationFileAt(path: string): RelationFile | undefined {
   return path.startsWith(DATA_PREFIX) ? parseRelationPath(path.slice(DATA_PREFIX.length)) : undefined;
 }
 
-function readManifest(instanceDir: string, manifestCrc: number): Descriptions | undefined {
+function readManifest(instanceDir: string, manifestCrc: number): Manifest | undefined {
   try {
     const bytes = readFileSync(join(instanceDir, MANIFEST_FILE));
-    const { version, files } = JSON.parse(bytes.toString()) as { version: number; files: Descriptions };
-    return crc32(bytes) === manifestCrc && version === VERSION ? files : undefined;
+    const manifest = JSON.parse(bytes.toString()) as Manifest;
+    return crc32(bytes) === manifestCrc && manifest.version === VERSION ? manifest : undefined;
   } catch {
     return undefined;
   }
 }
 
-async function describeInstance(instanceDir: string): Promise<Descriptions> {
+function hasSizes(instanceDir: string, sizesCrc: number | undefined): boolean {
+  const path = join(instanceDir, SIZES_FILE);
+  try {
+    return sizesCrc === undefined ? !existsSync(path) : fileCrc(path) === sizesCrc;
+  } catch {
+    return false;
+  }
+}
+
+/**
+ * `listDatabase` returns the paths to describe in a database directory. A path is left out if `take` returns true for
+ * it.
+ */
+async function describeInstance(
+  instanceDir: string,
+  listDatabase: (directory: string) => readonly string[],
+  take: (path: string) => boolean = () => false,
+): Promise<Descriptions> {
   const files: Descriptions = {};
   const paths = [PAGE_MAP_FILE, checksumDirectoryOf(PAGE_MAP_FILE), CONTROL_FILE, 'data'];
   let turnEndMs = performance.now() + TURN_MS;
   for (let path; (path = paths.pop()) !== undefined;) {
     try {
-      files[path] = describe(instanceDir, path);
-      const names = files[path] === 'directory' && path.startsWith('data') ? readdirSync(`${instanceDir}/${path}`) : [];
-      for (const name of names) if (!LEFT_OUT.test(`${path}/${name}`)) paths.push(`${path}/${name}`);
+      if (!take(path)) files[path] = describe(instanceDir, path);
+      if (files[path] === 'directory' && path.startsWith('data')) {
+        for (const child of DATABASE_DIRECTORY.test(path) ? listDatabase(path) : list(instanceDir, path))
+          if (!LEFT_OUT.test(child)) paths.push(child);
+      }
     } catch (error) {
       files[path] = `unreadable: ${(error as Error).message}`;
     }
@@ -95,6 +174,10 @@ async function describeInstance(instanceDir: string): Promise<Descriptions> {
     turnEndMs = performance.now() + TURN_MS;
   }
   return files;
+}
+
+function list(instanceDir: string, directory: string): string[] {
+  return readdirSync(`${instanceDir}/${directory}`).map((name) => `${directory}/${name}`);
 }
 
 function describe(instanceDir: string, path: string): string {

@@ -12,6 +12,7 @@
  *   <instance>/pages.map.stamps      when each page was last written, for branches that borrow it (stamps.ts)
  *   <instance>/pages.map.lender      the compute from which this one borrows pages (stamps.ts)
  *   <instance>/manifest.json         the files at the last suspend (cache-manifest.ts)
+ *   <instance>/relation-sizes        the sizes of the logged relation files at that suspend (relation-sizes.ts)
  *   <instance>/compute-nodes.json    the project's computes, for clients (compute-nodes.ts)
  *   <instance>/token                 the compute's token for the pageserver, 0600
  *   <instance>/wal-password          a hot standby's password for the safekeepers, 0600
@@ -52,7 +53,13 @@ import { listIfExists } from './cache.ts';
 import { NODES_FILE } from './compute-nodes.ts';
 import { withRelationCaches } from './relation-caches.ts';
 import type { UnixUser } from '../process/installation.ts';
-import { createPageMap, createRelationDirectories, type PageMap, type RelationFork, reusePageMap } from './page-map.ts';
+import {
+  createPageMap,
+  createRelationDirectories,
+  type PageMapHeader,
+  type RelationFork,
+  reusePageMap,
+} from './page-map.ts';
 import {
   computeSettings,
   encodeSettings,
@@ -305,7 +312,7 @@ export function placeCheckpoint(instanceDir: string, checkpoint: ForgedCheckpoin
  * Prepares a kept cache for another start: rewrites its configuration and token, and resets pages whose fetch or
  * eviction was interrupted. Returns its page map, or undefined if the cache is unusable.
  */
-export function refreshDataDirectory(target: InstanceTarget, lsn: Lsn): PageMap | undefined {
+export function refreshDataDirectory(target: InstanceTarget, lsn: Lsn): PageMapHeader | undefined {
   const reuse = reusePageMap(join(target.instanceDir, 'pages.map'), {
     timelineId: target.timelineId,
     grows: target.hasCacheLimit,
@@ -412,9 +419,7 @@ export function removeEarlierKeys(cacheDir: string): void {
 
 export function toRelationFork(relation: Basebackup['relations'][number]): RelationFork {
   const { spc, db, rel, fork, sourceFork, blocks } = relation;
-  return fork === sourceFork
-    ? { spc, db, rel, fork, blocks }
-    : { spc, db, rel, fork, blocks, source: { rel, fork: sourceFork } };
+  return fork === sourceFork ? relation : { spc, db, rel, fork, blocks, source: { rel, fork: sourceFork } };
 }
 
 /** Returns the number of replication origins in the data directory. */

@@ -1,9 +1,8 @@
 /** Measures a running compute's unlogged and temporary relations, which exist only in its data directory. */
 import { readdir, stat } from 'node:fs/promises';
 import { join } from 'node:path';
-import { FORK_INIT } from '../../postgres/relation.ts';
 import { PAGE_MAP_FILE } from './cache-manifest.ts';
-import { readPageMap } from './page-map.ts';
+import { unloggedRelationsOf } from './page-map.ts';
 
 export class LocalRelations {
   readonly #instanceDir: string;
@@ -16,11 +15,7 @@ export class LocalRelations {
 
   /** Postgres may remove files and directories meanwhile. */
   async bytes(): Promise<number> {
-    const inherited = (this.#inherited ??= new Set(
-      readPageMap(join(this.#instanceDir, PAGE_MAP_FILE)).entries.flatMap(({ db, rel, fork }) =>
-        fork === FORK_INIT ? `${db}/${rel}` : [],
-      ),
-    ));
+    const inherited = (this.#inherited ??= unloggedRelationsOf(join(this.#instanceDir, PAGE_MAP_FILE)));
     const base = join(this.#instanceDir, 'data', 'base');
     let bytes = 0;
     for (const database of (await namesIn(base)).filter((name) => /^\d+$/.test(name))) {

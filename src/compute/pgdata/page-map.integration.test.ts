@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
-import { existsSync, mkdtempSync, readFileSync, rmSync, statSync, truncateSync, writeFileSync } from 'node:fs';
+import { closeSync, existsSync, mkdtempSync, openSync, readFileSync, rmSync, statSync, truncateSync } from 'node:fs';
+import { writeFileSync, writeSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
@@ -10,8 +11,11 @@ import {
   countPresentPages,
   createPageMap,
   createSparseRelationFiles,
+  markLocalPages,
+  pageMapCrc,
   readCacheUse,
   readPageMap,
+  sealPageMap,
   type RelationFork,
   reusePageMap,
 } from './page-map.ts';
@@ -182,6 +186,40 @@ test('a compact page map reserves room to grow user tables and large objects, no
   const [first, second, third] = entries.map((entry) => entry.statesOffset);
   assert.deepEqual([second! - first!, third! - second!, furtherEntries], [64, 131_072, 1024]);
   assert.equal(reusePageMap(path, { timelineId: TIMELINE }).kind, 'ready');
+});
+
+test('a wake verifies and resets all page states that are in use, in a page map with many entries', () => {
+  const relations: RelationFork[] = Array.from({ length: 5000 }, (_, at) => ({
+    ...table,
+    rel: 20_000 + at,
+    blocks: 4,
+  }));
+  relations[10] = { ...relations[10]!, shared: { firstPage: 0, blocks: 4, changed: [[1, 2]] } };
+  const options = { startLsn: 1, timelineId: TIMELINE, baseId: 'b'.repeat(32), filesOnFirstUse: true, grows: true };
+  createPageMap(path, { ...options, relations, isCompact: true });
+  markLocalPages(path, new Set([20_020]), () => true);
+  const { entries, namesOffset, marksOffset } = readPageMap(path);
+  const write = (offset: number, ...bytes: number[]): void => {
+    const file = openSync(path, 'r+');
+    writeSync(file, Buffer.from(bytes), 0, bytes.length, offset);
+    closeSync(file);
+  };
+  // The shim has created two files. One has two present pages and an interrupted claim.
+  for (const number of [30, 40]) write(namesOffset + number * 4, 2);
+  write(entries[30]!.statesOffset, 2, 6, 1);
+  sealPageMap(path);
+  assert.equal(reusePageMap(path, { timelineId: TIMELINE }).kind, 'ready');
+  assert.equal(readCacheUse(path)!.pages, 2);
+  sealPageMap(path);
+  const offsets = [entries[10]!.statesOffset + 1, entries[20]!.statesOffset, marksOffset! + 10];
+  for (const offset of [...offsets, entries[30]!.statesOffset, entries[30]!.statesOffset + 2]) {
+    const crc = pageMapCrc(path);
+    write(offset, 0);
+    assert.notEqual(pageMapCrc(path), crc, `byte ${offset}`);
+  }
+  const crc = pageMapCrc(path);
+  for (const number of [40, 50]) write(entries[number]!.statesOffset, 2);
+  assert.equal(pageMapCrc(path), crc, 'the states of unused entries are not read');
 });
 
 test('reusePageMap rejects a fixed-size page map if a growable one is required', () => {

@@ -50,6 +50,8 @@
  *                  56 CRC-32 of the stamps at the last suspend, u32; 60 1 if the compute has a lender, u32
  *                  64 cached pages, 72 page reads, 80 cache misses
  *                 112 pages written outside the map since it last grew; the rest is private to the shim
+ *        ·     ·  marks, only in a map with many entries; one byte per entry of the capacity, up to the page states:
+ *                   1 if the entry had a page state other than 0 when the map was created, or at the last suspend
  *        ·     ·  page states, one byte per block, each entry's at a multiple of 64 (see shim/format.h):
  *                   0 absent, 4 absent and not to be read from the base, 1 claimed, 2 present,
  *                   3 claimed with a waiter, 10 settling, 6 clean, 14 clean and unused, 18 truncated away
@@ -58,6 +60,9 @@
  * 2, entries are added and their block counts increase (shim/pages/grow.c). Entries of logged main forks then have
  * space for the states of a whole segment. So do all later entries, whose states are stored in entry order at the
  * sparse end of the file.
+ *
+ * A wake reads the states of marked entries only. All other states are 0, and no corruption of them can serve a wrong
+ * page: a page that wrongly counts as present fails its checksum.
  *
  * A map may be reused only with the local files that it describes, and only after a clean shutdown. An interrupted
  * claim has then changed nothing.
@@ -84,6 +89,7 @@ import {
   BLOCKS_PER_SEGMENT,
   databasePath,
   DEFAULT_TABLESPACE,
+  FORK_INIT,
   FORK_MAIN,
   type RelationFile,
   type RelationForkKey,
@@ -96,6 +102,7 @@ const MAGIC = 'STRPGMAP';
 const VERSION = 1;
 const HEADER_BYTES = 128;
 const ENTRY_BYTES = 48;
+const KEY_WORDS = 5;
 const CRC_OFFSET = 12;
 const MIN_SLOTS = 16;
 const BOOT_ID_FILE = '/proc/sys/kernel/random/boot_id';
@@ -108,6 +115,8 @@ const ENTRY_ROOM_OFFSET = 100;
 /** The number of entries that a growable page map reserves for relation files that are created later. */
 const FURTHER_ENTRIES = 16_384;
 const COMPACT_FURTHER_ENTRIES = 1024;
+/** A page map with fewer entries has no marks, because reading all its page states is fast. */
+const MARKS_ENTRIES_MIN = 4096;
 const FIRST_USER_RELATION = 16_384;
 const LARGE_OBJECT_RELATION = 2613;
 const NAME_AT_START = 0;
@@ -183,6 +192,8 @@ export interface PageMapOptions {
 }
 
 export interface PageMapEntry extends RelationForkKey {
+  /** The entry's position in the page map. */
+  readonly number: number;
   readonly segment: number;
   readonly sourceRel: number;
   readonly sourceFork: number;
@@ -193,7 +204,7 @@ export interface PageMapEntry extends RelationForkKey {
   readonly gone: boolean;
 }
 
-export interface PageMap {
+export interface PageMapHeader {
   /** The LSN at which absent pages are fetched. */
   readonly startLsn: Lsn;
   readonly timelineId: string;
@@ -206,23 +217,29 @@ export interface PageMap {
   readonly namesOffset: number;
   /** The offset in the page map of the cache's limit and counters. Undefined in page maps of earlier versions. */
   readonly useOffset: number | undefined;
+  readonly entryCount: number;
+  /** Undefined if the page map has no marks. */
+  readonly marksOffset: number | undefined;
+}
+
+export interface PageMap extends PageMapHeader {
   readonly entries: readonly PageMapEntry[];
 }
 
 export type PageMapReuse =
-  | { readonly kind: 'ready'; readonly map: PageMap }
+  | { readonly kind: 'ready'; readonly map: PageMapHeader }
   | { readonly kind: 'unusable'; readonly reason: string };
 
 /** Creates the page map of a compute whose cache is empty. Any existing page map and page checksums are replaced. */
 export function createPageMap(path: string, options: PageMapOptions): void {
-  const segments = segmentsOf(options.relations, options.filesOnFirstUse ? 1 : 0);
-  const table = encodeTable(options, segments);
+  const table = encodeTable(options);
   const temporary = `${path}.partial`;
   const file = openSync(temporary, 'w', 0o600);
   try {
     if (options.owner !== undefined) fchownSync(file, options.owner.uid, options.owner.gid);
     writeAt(file, table.bytes, 0);
-    segments.forEach((segment, number) => markChanged(file, segment, table.statesOffsets[number]!));
+    writeAt(file, table.marks, table.marksOffset);
+    for (const { shared, statesOffset } of table.changed) markChanged(file, shared, statesOffset);
     ftruncateSync(file, table.length);
   } finally {
     closeSync(file);
@@ -238,7 +255,39 @@ export function createPageMap(path: string, options: PageMapOptions): void {
 export function readPageMap(path: string, rels?: ReadonlySet<number>): PageMap {
   const file = openSync(path, 'r');
   try {
-    return readOpenPageMap(file, rels);
+    return readOpenPageMap(file, ({ rel }) => rels?.has(rel) !== false);
+  } finally {
+    closeSync(file);
+  }
+}
+
+/** Returns the unlogged relations that the compute started with, as `database/relation`. */
+export function unloggedRelationsOf(path: string): Set<string> {
+  const file = openSync(path, 'r');
+  try {
+    return new Set(readOpenPageMap(file, ({ fork }) => fork === FORK_INIT).entries.map((at) => `${at.db}/${at.rel}`));
+  } finally {
+    closeSync(file);
+  }
+}
+
+/** Updates the marks of a cleanly stopped compute's page map. Must precede `pageMapCrc` and `reusePageMap`. */
+export function sealPageMap(path: string): void {
+  const file = openSync(path, 'r+');
+  try {
+    // The shim creates an entry's file before it changes any of the entry's states.
+    const { marksOffset, entryCount, entries } = readOpenPageMap(
+      file,
+      (at) => at.isMarked || at.name !== NAME_AT_START,
+    );
+    if (marksOffset === undefined) return;
+    const marks = Buffer.alloc(entryCount);
+    for (const entry of entries) {
+      scanStates(file, entry, (states) => {
+        if (states.some((state) => state !== ABSENT)) marks[entry.number] = 1;
+      });
+    }
+    writeAt(file, marks, marksOffset);
   } finally {
     closeSync(file);
   }
@@ -263,7 +312,7 @@ export function reusePageMap(
     return { kind: 'unusable', reason: (error as Error).message };
   }
   try {
-    const map = readOpenPageMap(file);
+    const map = readOpenPageMap(file, ({ isMarked }) => isMarked);
     if (map.timelineId !== expected.timelineId)
       return { kind: 'unusable', reason: `it belongs to timeline ${map.timelineId}` };
     if (map.bootId !== readBootId())
@@ -288,10 +337,11 @@ export function reusePageMap(
 export function pageMapCrc(path: string): number {
   const file = openSync(path, 'r');
   try {
-    const { namesOffset, useOffset, entries } = readOpenPageMap(file);
+    const { namesOffset, useOffset, marksOffset, entryCount, entries } = readOpenPageMap(file, (at) => at.isMarked);
     // The entries need not be checksummed here, because the header contains their CRC.
     let crc = crc32(readAt(file, 0, HEADER_BYTES));
-    crc = crc32(readAt(file, namesOffset, entries.length * 4), crc);
+    crc = crc32(readAt(file, namesOffset, entryCount * 4), crc);
+    if (marksOffset !== undefined) crc = crc32(readAt(file, marksOffset, entryCount), crc);
     if (useOffset !== undefined) crc = crc32(readAt(file, useOffset, USE_BYTES), crc);
     for (const run of runsOfStates(entries)) scanStates(file, run, (states) => (crc = crc32(states, crc)));
     return crc;
@@ -311,7 +361,9 @@ export function markLocalPages(
 ): void {
   const file = openSync(path, 'r+');
   try {
-    for (const entry of readOpenPageMap(file, rels).entries) {
+    const { entries, marksOffset } = readOpenPageMap(file, ({ rel }) => rels.has(rel));
+    for (const entry of entries) {
+      if (marksOffset !== undefined) writeAt(file, Buffer.of(1), marksOffset + entry.number);
       const states = readAt(file, entry.statesOffset, entry.blocks);
       for (let block = 0; block < entry.blocks; block++) if (isLocal(entry, block)) states[block] = CUT;
       writeAt(file, states, entry.statesOffset);
@@ -375,7 +427,7 @@ export function countPresentPages(path: string): { readonly present: number; rea
   try {
     let present = 0;
     let total = 0;
-    for (const entry of readOpenPageMap(file).entries) {
+    for (const entry of readOpenPageMap(file, () => true).entries) {
       if (entry.gone) continue;
       total += entry.blocks;
       scanStates(file, entry, (states) => {
@@ -527,38 +579,6 @@ function makeDirectory(directory: string, owner: FileOwner | undefined): void {
 
 // --- writing the page map ---
 
-interface Segment extends RelationForkKey {
-  readonly segment: number;
-  readonly sourceRel: number;
-  readonly sourceFork: number;
-  readonly blocks: number;
-  /** The blocks of this segment file that are read from the base, numbered from the start of the segment. */
-  readonly shared: SharedBlocks | undefined;
-}
-
-/**
- * Splits relation forks into segment files. Each fork gets at least `minSegments` segments, even if it has no blocks.
- */
-function segmentsOf(relations: readonly RelationFork[], minSegments: number): Segment[] {
-  const segments: Segment[] = [];
-  for (const { spc, db, rel, fork, blocks, source, shared } of relations) {
-    for (let segment = 0; segment < minSegments || segment * BLOCKS_PER_SEGMENT < blocks; segment++) {
-      segments.push({
-        spc,
-        db,
-        rel,
-        fork,
-        segment,
-        sourceRel: source?.rel ?? rel,
-        sourceFork: source?.fork ?? fork,
-        blocks: Math.min(blocks - segment * BLOCKS_PER_SEGMENT, BLOCKS_PER_SEGMENT),
-        shared: sharedFrom(shared, segment * BLOCKS_PER_SEGMENT),
-      });
-    }
-  }
-  return segments;
-}
-
 /**
  * Narrows `shared`, a fork's blocks in the base, to the segment file that starts at block `first`. Block numbers in the
  * result are relative to that segment.
@@ -573,8 +593,7 @@ function sharedFrom(shared: SharedBlocks | undefined, first: number): SharedBloc
   return { firstPage: shared.firstPage + first, blocks, changed };
 }
 
-function markChanged(file: number, { shared }: Segment, statesOffset: number): void {
-  if (shared === undefined || shared.changed.length === 0) return;
+function markChanged(file: number, shared: SharedBlocks, statesOffset: number): void {
   const first = shared.changed[0]![0];
   const states = Buffer.alloc(shared.changed.at(-1)![1] - first);
   for (const [start, end] of shared.changed) states.fill(UNSHARED, start - first, end - first);
@@ -585,49 +604,76 @@ function writeAt(file: number, bytes: Buffer, offset: number): void {
   for (let done = 0; done < bytes.length;) done += writeSync(file, bytes, done, bytes.length - done, offset + done);
 }
 
-/**
- * Returns the page map's header, entries and index as bytes, the length of its file, and the offset of each segment's
- * page states.
- */
-function encodeTable(
-  options: PageMapOptions,
-  segments: readonly Segment[],
-): { bytes: Buffer; length: number; statesOffsets: number[] } {
+interface EncodedTable {
+  /** The page map's header, entries and index. */
+  readonly bytes: Buffer;
+  /** The length of the page map's file. */
+  readonly length: number;
+  /** Empty if the page map has no marks. */
+  readonly marks: Buffer;
+  readonly marksOffset: number;
+  /** The entries with blocks that differ from the base. */
+  readonly changed: readonly { readonly shared: SharedBlocks; readonly statesOffset: number }[];
+}
+
+/** Allocates no object per entry, because a start waits for this and can have hundreds of thousands of entries. */
+function encodeTable(options: PageMapOptions): EncodedTable {
+  const segmentsMin = options.filesOnFirstUse ? 1 : 0;
+  const segmentsFor = (blocks: number): number => Math.max(segmentsMin, Math.ceil(blocks / BLOCKS_PER_SEGMENT));
+  const entryCount = options.relations.reduce((sum, { blocks }) => sum + segmentsFor(blocks), 0);
   const furtherEntries = options.grows ? (options.isCompact ? COMPACT_FURTHER_ENTRIES : FURTHER_ENTRIES) : 0;
-  const entryRoom = segments.length + furtherEntries;
+  const entryRoom = entryCount + furtherEntries;
   const slotCount = slotsFor(entryRoom);
   const indexOffset = HEADER_BYTES + entryRoom * ENTRY_BYTES;
   const tableEnd = indexOffset + slotCount * 4;
   const namesOffset = align64(tableEnd);
   const useOffset = align64(namesOffset + entryRoom * 4);
-  const statesOffset = useOffset + USE_BYTES;
+  const marksOffset = useOffset + USE_BYTES;
+  const marks = Buffer.alloc(options.filesOnFirstUse && entryCount >= MARKS_ENTRIES_MIN ? entryRoom : 0);
+  const statesOffset = align64(marksOffset + marks.length);
   const bytes = Buffer.alloc(tableEnd);
   const words = new Uint32Array(bytes.buffer, bytes.byteOffset, tableEnd / 4);
 
   let nextStates = statesOffset;
-  const statesOffsets: number[] = [];
-  segments.forEach((segment, number) => {
-    const at = HEADER_BYTES + number * ENTRY_BYTES;
-    const { spc, db, rel, fork, sourceRel, sourceFork, blocks } = segment;
-    words.set([spc, db, rel, fork, segment.segment, sourceRel, sourceFork, blocks], at / 4);
-    writeU64(bytes, nextStates, at + 32);
-    statesOffsets.push(nextStates);
-    words[(at + 40) / 4] = segment.shared?.firstPage ?? 0;
-    words[(at + 44) / 4] = segment.shared?.blocks ?? 0;
-    const isLogged = spc === DEFAULT_TABLESPACE && fork === FORK_MAIN && sourceFork === FORK_MAIN;
+  let number = 0;
+  const changed: { shared: SharedBlocks; statesOffset: number }[] = [];
+  for (const relation of options.relations) {
+    const { spc, db, rel, fork, source } = relation;
+    const isLogged = spc === DEFAULT_TABLESPACE && fork === FORK_MAIN && (source?.fork ?? fork) === FORK_MAIN;
     const isFixed = options.isCompact === true && rel < FIRST_USER_RELATION && rel !== LARGE_OBJECT_RELATION;
-    nextStates = align64(nextStates + (options.grows && isLogged && !isFixed ? BLOCKS_PER_SEGMENT : blocks));
-    let slot = hashKey(segment) & (slotCount - 1);
-    while (words[indexOffset / 4 + slot] !== 0) slot = (slot + 1) & (slotCount - 1);
-    words[indexOffset / 4 + slot] = number + 1;
-  });
+    for (let segment = 0; segment < segmentsFor(relation.blocks); segment++, number++) {
+      const blocks = Math.min(relation.blocks - segment * BLOCKS_PER_SEGMENT, BLOCKS_PER_SEGMENT);
+      const shared = sharedFrom(relation.shared, segment * BLOCKS_PER_SEGMENT);
+      const at = (HEADER_BYTES + number * ENTRY_BYTES) / 4;
+      words[at] = spc;
+      words[at + 1] = db;
+      words[at + 2] = rel;
+      words[at + 3] = fork;
+      words[at + 4] = segment;
+      words[at + 5] = source?.rel ?? rel;
+      words[at + 6] = source?.fork ?? fork;
+      words[at + 7] = blocks;
+      words[at + 8] = nextStates >>> 0;
+      words[at + 9] = Math.floor(nextStates / 2 ** 32);
+      words[at + 10] = shared?.firstPage ?? 0;
+      words[at + 11] = shared?.blocks ?? 0;
+      if (shared !== undefined && shared.changed.length > 0) {
+        changed.push({ shared, statesOffset: nextStates });
+        if (marks.length > 0) marks[number] = 1;
+      }
+      nextStates = align64(nextStates + (options.grows && isLogged && !isFixed ? BLOCKS_PER_SEGMENT : blocks));
+      let slot = hashKey(words, at) & (slotCount - 1);
+      while (words[indexOffset / 4 + slot] !== 0) slot = (slot + 1) & (slotCount - 1);
+      words[indexOffset / 4 + slot] = number + 1;
+    }
+  }
 
   const length = nextStates + furtherEntries * BLOCKS_PER_SEGMENT;
   bytes.write(MAGIC, 0, 'latin1');
   bytes.writeUInt32LE(VERSION, 8);
   writeLsn(bytes, options.startLsn, 16);
   writeU64(bytes, length, 24);
-  bytes.writeUInt32LE(segments.length, 32);
+  bytes.writeUInt32LE(entryCount, 32);
   bytes.writeUInt32LE(slotCount, 36);
   bytes.writeUInt32LE(BLOCKS_PER_SEGMENT, 40);
   bytes.writeUInt32LE(BLOCK_SIZE, 44);
@@ -642,7 +688,7 @@ function encodeTable(
   if (options.grows) bytes.writeUInt32LE(entryRoom, ENTRY_ROOM_OFFSET);
   writeU64(bytes, useOffset, USE_OFFSET);
   bytes.writeUInt32LE(crc32(bytes), CRC_OFFSET); // The CRC field is still zero at this point, as the format requires.
-  return { bytes, length, statesOffsets };
+  return { bytes, length, marks, marksOffset, changed };
 }
 
 /**
@@ -666,12 +712,13 @@ function slotsFor(entryCount: number): number {
 }
 
 /**
- * Hashes a relation file's key for the page map's index. Must give the same result as `hash_key` in shim/pages/map.c.
+ * Hashes the key of the entry that begins at word `at`, for the page map's index. Must give the same result as
+ * `hash_key` in shim/pages/map.c.
  */
-function hashKey(key: RelationForkKey & { readonly segment: number }): number {
+function hashKey(words: Uint32Array, at: number): number {
   let hash = 0;
-  for (const field of [key.spc, key.db, key.rel, key.fork, key.segment]) {
-    hash = Math.imul(hash ^ field, 0x9e3779b1);
+  for (let field = 0; field < KEY_WORDS; field++) {
+    hash = Math.imul(hash ^ words[at + field]!, 0x9e3779b1);
     hash ^= hash >>> 15;
   }
   return hash >>> 0;
@@ -692,7 +739,15 @@ export function readBootId(): string {
 
 // --- reading the page map ---
 
-function readOpenPageMap(file: number, rels?: ReadonlySet<number>): PageMap {
+/** What decides whether an entry is read. In a page map without marks, every entry counts as marked. */
+interface EntrySummary {
+  readonly rel: number;
+  readonly fork: number;
+  readonly name: number;
+  readonly isMarked: boolean;
+}
+
+function readOpenPageMap(file: number, isWanted: (entry: EntrySummary) => boolean): PageMap {
   const header = readAt(file, 0, HEADER_BYTES);
   if (header.toString('latin1', 0, 8) !== MAGIC) throw new Error('it is not a page map');
   const version = header.readUInt32LE(8);
@@ -715,16 +770,20 @@ function readOpenPageMap(file: number, rels?: ReadonlySet<number>): PageMap {
   if (stored !== computed)
     throw new Error(`its stored checksum is ${stored}, but the computed checksum is ${computed}`);
 
-  const names = readAt(file, namesOffset, entryCount * 4);
+  const names = wordsOf(readAt(file, namesOffset, entryCount * 4));
+  const marksOffset = useOffset > 0 && readLsn(header, 56) > useOffset + USE_BYTES ? useOffset + USE_BYTES : undefined;
+  const marks = marksOffset === undefined ? undefined : readAt(file, marksOffset, entryCount);
+  const words = wordsOf(table);
+  let at = HEADER_BYTES;
+  const field = (index: number): number => words[at / 4 + index]!;
   const entries: PageMapEntry[] = [];
-  for (let number = 0; number < entryCount; number++) {
-    const at = HEADER_BYTES + number * ENTRY_BYTES;
-    if (rels?.has(table.readUInt32LE(at + 8)) === false) continue;
-    const field = (index: number): number => table.readUInt32LE(at + index * 4);
+  for (let number = 0; number < entryCount; number++, at += ENTRY_BYTES) {
+    if (!isWanted({ rel: field(2), fork: field(3), name: names[number]!, isMarked: marks?.[number] !== 0 })) continue;
     const statesOffset = readLsn(table, at + 32);
     const blocks = field(7);
     if (statesOffset + blocks > length) throw new Error(`its entry ${number} is out of bounds`);
     entries.push({
+      number,
       spc: field(0),
       db: field(1),
       rel: field(2),
@@ -735,7 +794,7 @@ function readOpenPageMap(file: number, rels?: ReadonlySet<number>): PageMap {
       blocks,
       statesOffset,
       basePage: field(10),
-      gone: names.readUInt32LE(number * 4) === NAME_GONE,
+      gone: names[number] === NAME_GONE,
     });
   }
   const timelineId = table.toString('hex', 80, 96);
@@ -749,25 +808,32 @@ function readOpenPageMap(file: number, rels?: ReadonlySet<number>): PageMap {
     furtherEntries: entryRoom - entryCount,
     namesOffset,
     useOffset: useOffset === 0 ? undefined : useOffset,
+    entryCount,
+    marksOffset,
     entries,
   };
+}
+
+/** Views a result of `readAt`, which is aligned, as 32-bit words. */
+function wordsOf(bytes: Buffer): Uint32Array {
+  return new Uint32Array(bytes.buffer, bytes.byteOffset, bytes.length / 4);
 }
 
 /**
  * Cleans up after a shutdown that interrupted the creation of relation files. Each file that the page map marks as
  * "being created" is marked as not yet created, so that the shim creates it again on first use.
  */
-function resetNames(file: number, map: PageMap): void {
-  const names = readAt(file, map.namesOffset, map.entries.length * 4);
+function resetNames(file: number, map: PageMapHeader): void {
+  const bytes = readAt(file, map.namesOffset, map.entryCount * 4);
+  const names = wordsOf(bytes);
   let changed = false;
-  for (let offset = 0; offset < names.length; offset += 4) {
-    const name = names.readUInt32LE(offset);
-    if (name > NAME_BEING_MADE) throw new Error(`it has a name in state ${name}`);
-    if (name !== NAME_BEING_MADE) continue;
-    names.writeUInt32LE(NAME_AT_START, offset);
+  for (let number = 0; number < names.length; number++) {
+    if (names[number]! > NAME_BEING_MADE) throw new Error(`it has a name in state ${names[number]}`);
+    if (names[number] !== NAME_BEING_MADE) continue;
+    names[number] = NAME_AT_START;
     changed = true;
   }
-  if (changed) writeSync(file, names, 0, names.length, map.namesOffset);
+  if (changed) writeAt(file, bytes, map.namesOffset);
 }
 
 /**

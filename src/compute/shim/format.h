@@ -41,6 +41,7 @@
  *                   2 the original file, created on first use (flag 1 only)
  *                   3 a process is creating the file (flag 1 only); other processes wait on a futex
  *        ·   128  usage block: counters and the cache limit (struct map_use, evict.c); begins at a multiple of 64
+ *        ·     ·  marks, only in a map with many entries; only the agent uses them (page-map.ts)
  *        ·     ·  page states, one byte per block. Each entry's states begin at a multiple of 64, so that a futex
  *                 can wait on the aligned 4 bytes around a state:
  *                   0 absent    the pageserver has the page and the local file does not; the base's copy is valid
@@ -150,6 +151,18 @@ _Static_assert(sizeof(struct map_use) == 128, "the use of a page map is 128 byte
 _Static_assert(sizeof(struct map_header) == 128, "the header of the page map is 128 bytes");
 _Static_assert(sizeof(struct map_entry) == 48, "an entry of the page map is 48 bytes");
 _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__, "the formats are little-endian");
+
+/* The sizes of a kept cache's relation files. See compute/pgdata/relation-sizes.ts. */
+#define SIZES_FILE "relation-sizes"
+#define SIZES_VERSION 1u
+
+struct sizes_header {
+	uint32_t version, count, crc;
+};
+
+struct size_record {
+	uint32_t db, rel, fork, segment, bytes;
+};
 
 /*
  * The header of a base's `states` file, which the page states and checksums follow. See compute/pgdata/base-files.ts.

@@ -3,12 +3,15 @@
  * both bases (shared page caches) and the kept cache of a suspended compute.
  */
 import assert from 'node:assert/strict';
-import { closeSync, openSync, readFileSync, rmSync, truncateSync, writeFileSync, writeSync } from 'node:fs';
+import { appendFileSync, closeSync, openSync, readFileSync, rmSync, statSync, truncateSync } from 'node:fs';
+import { writeFileSync, writeSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { after, before, suite, test } from 'node:test';
+import { crc32 } from 'node:zlib';
 import { CACHE_FILE, readCacheMark } from '../../../src/compute/pgdata/cache.ts';
 import { controlFileOf } from '../../../src/compute/pgdata/data-directory.ts';
 import { readPageMap } from '../../../src/compute/pgdata/page-map.ts';
+import { readUncheckedFiles, SIZES_FILE } from '../../../src/compute/pgdata/relation-sizes.ts';
 import { decodeControlFile } from '../../../src/postgres/control-file.ts';
 import { BLOCK_SIZE } from '../../../src/postgres/page-size.ts';
 import { baseDirectoryOf } from './base-directories.ts';
@@ -126,19 +129,100 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
     await assertStorageIsIntact();
   });
 
+  test('a relation file of the wrong size is repaired at its first use, even after further suspends', async () => {
+    const [table, index] = [await pathOf('note'), await pathOf('note_pkey')];
+    const corruptions: ((path: string) => void)[] = [
+      (path) => truncateSync(path, 0),
+      (path) => truncateSync(path, 3 * BLOCK_SIZE + 100),
+      (path) => appendFileSync(path, readFileSync(path)),
+    ];
+    for (const [round, corrupt] of corruptions.entries()) {
+      await updateNotes();
+      const instance = await suspend();
+      const { size } = statSync(join(instance, table));
+      for (const path of [table, index]) corrupt(join(instance, path));
+      if (round === 1) {
+        await platform.psql('SELECT 1');
+        await suspend();
+      }
+      if (round === 2) assert.equal(await platform.psql("SELECT pg_relation_size('note')"), String(size));
+      assert.equal(await platform.psql(NOTES), notes, String(corrupt));
+      assert.equal(runningInstance(), instance);
+    }
+    assert.match(platform.logs(), /relation file base\S+ is truncated in the compute's cache/);
+    await assertStorageIsIntact();
+  });
+
+  test('a relation file that is lost after the wake is restored for a query and for a copy of its database', async () => {
+    const asAdmin = async (sql: string): Promise<void> => {
+      const admin = await platform.connectAdmin(basename(cacheDir));
+      await admin.query(sql).finally(() => admin.end());
+    };
+    const uriOf = (name: string): string => Object.assign(new URL(platform.connectionString), { pathname: name }).href;
+    const owner = await platform.psql('SELECT current_user');
+    await asAdmin(`CREATE DATABASE original OWNER "${owner}"`);
+    const paths: string[] = [];
+    for (const name of ['queried', 'copied', 'dropped']) {
+      await platform.psql(`CREATE TABLE ${name} AS SELECT generate_series(1, 1000) AS n`, uriOf('original'));
+      paths.push(await platform.psql(`SELECT pg_relation_filepath('${name}')`, uriOf('original')));
+    }
+    const instance = await suspend();
+    await platform.psql('SELECT 1');
+    const unchecked = readUncheckedFiles(instance);
+    for (const path of paths) {
+      assert(unchecked.has(path), `the wake has not visited ${path}`);
+      rmSync(join(instance, 'data', path));
+    }
+    assert.equal(await platform.psql('SELECT sum(n) FROM queried', uriOf('original')), '500500');
+    await platform.psql('DROP TABLE dropped', uriOf('original'));
+    await asAdmin(`CREATE DATABASE copy TEMPLATE original STRATEGY FILE_COPY OWNER "${owner}"`);
+    assert.equal(await platform.psql('SELECT sum(n) FROM copied', uriOf('copy')), '500500');
+    await suspend();
+    await platform.psql('SELECT 1');
+    for (const name of ['original', 'copy']) await asAdmin(`DROP DATABASE ${name}`);
+    await suspend();
+    assert.equal(await platform.psql(NOTES), notes);
+    assert.equal(runningInstance(), instance);
+  });
+
+  test('a kept cache whose manifest lists every relation file, as that of 0.14 does, is checked and reused', async () => {
+    await fillScratch();
+    const table = await pathOf('note');
+    for (const isTruncated of [false, true]) {
+      await updateNotes();
+      const instance = await suspend();
+      const manifest = join(instance, 'manifest.json');
+      const { files } = JSON.parse(readFileSync(manifest, 'utf8')) as { files: Record<string, string> };
+      for (const [path, { sizeBytes }] of readUncheckedFiles(instance)) files[`data/${path}`] = String(sizeBytes);
+      rmSync(join(instance, SIZES_FILE));
+      writeFileSync(manifest, JSON.stringify({ version: 1, files }));
+      const mark = { ...readCacheMark(cacheDir), manifestCrc: crc32(readFileSync(manifest)) };
+      writeFileSync(join(cacheDir, CACHE_FILE), JSON.stringify(mark));
+      if (isTruncated) truncateSync(join(instance, table), BLOCK_SIZE);
+      assert.equal(await platform.psql(NOTES), notes);
+      assert.equal(await platform.psql(SCRATCH), '2000\n2000');
+      assert.equal(runningInstance() === instance, !isTruncated);
+    }
+  });
+
   test('a kept cache with altered files is rebuilt, and its unlogged tables keep their rows', async () => {
     await fillScratch();
     const table = await pathOf('note');
     const corruptions: ((instance: string) => void)[] = [
-      (instance) => truncateSync(join(instance, table), 10 * BLOCK_SIZE),
       (instance) => rmSync(join(instance, table)),
+      (instance) => writeFileSync(join(instance, `${table}.1`), ''),
+      (instance) => rmSync(join(instance, SIZES_FILE)),
+      (instance) => change(join(instance, SIZES_FILE), (bytes) => bytes.fill(0, 28, 32)),
+      (instance) => change(join(instance, dirname(table), 'pg_filenode.map'), (bytes) => bytes.fill(0)),
       (instance) => writeFileSync(join(instance, 'data/standby.signal'), ''),
       (instance) => change(join(instance, 'data/pg_xact/0000'), (bytes) => bytes.fill(0)),
     ];
     for (const corrupt of corruptions) {
       await updateNotes();
-      corrupt(await suspend());
+      const instance = await suspend();
+      corrupt(instance);
       assert.equal(await platform.psql(NOTES), notes, String(corrupt));
+      assert.notEqual(runningInstance(), instance, String(corrupt));
       assert.equal(await platform.psql(SCRATCH), '2000\n2000', String(corrupt));
     }
     assert.match(platform.logs(), /the kept compute cache is corrupt, and was rebuilt: check the disk/);
@@ -201,7 +285,8 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
     const unloggedLsnOf = (directory: string) => decodeControlFile(readFileSync(controlFileOf(directory))).unloggedLsn;
     const unloggedLsn = unloggedLsnOf(instance);
     writeFileSync(join(cacheDir, CACHE_FILE), JSON.stringify({ ...readCacheMark(cacheDir), manifestCrc: undefined }));
-    for (const name of ['manifest.json', 'pages.map.checksums']) rmSync(join(instance, name), { recursive: true });
+    for (const name of ['manifest.json', 'pages.map.checksums', SIZES_FILE])
+      rmSync(join(instance, name), { recursive: true });
     change(join(instance, table), (bytes) => bytes.fill(0));
     assert.equal(await platform.psql(NOTES), notes);
     await platform.psql('INSERT INTO scratch SELECT n, point(n, n) FROM generate_series(2001, 3000) AS n');

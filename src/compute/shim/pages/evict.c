@@ -132,7 +132,8 @@ static int open_file(const struct map_entry *entry)
 	                            : snprintf(folder, sizeof folder, "%s/base/%u", config.data_dir, entry->db);
 	if (length < 0 || (size_t)length >= sizeof folder || !files_path(entry, folder, path, sizeof path))
 		return -1;
-	return real.open(path, O_RDWR | O_CLOEXEC);
+	struct file_key key = {entry->spc, entry->db, entry->rel, entry->fork, entry->segment};
+	return files_check(&key, path) == 0 ? real.open(path, O_RDWR | O_CLOEXEC) : -1;
 }
 
 /*

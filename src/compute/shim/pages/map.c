@@ -358,17 +358,30 @@ const struct map_entry *map_entry_at(uint32_t number)
 
 uint32_t crc32_of(uint32_t crc, const uint8_t *bytes, size_t length)
 {
-	static uint32_t table[256];
-	if (table[1] == 0)
+	/* tables[n] has the CRC of each byte followed by n zeros, so that a step can take eight bytes. */
+	static uint32_t tables[8][256];
+	if (tables[0][1] == 0) {
 		for (uint32_t i = 0; i < 256; i++) {
 			uint32_t value = i;
 			for (int bit = 0; bit < 8; bit++)
 				value = (value >> 1) ^ (value & 1 ? 0xedb88320u : 0);
-			table[i] = value;
+			tables[0][i] = value;
 		}
+		for (int n = 1; n < 8; n++)
+			for (uint32_t i = 0; i < 256; i++)
+				tables[n][i] = tables[0][tables[n - 1][i] & 0xff] ^ (tables[n - 1][i] >> 8);
+	}
 	crc = ~crc;
+	for (; length >= 8; bytes += 8, length -= 8) {
+		uint64_t word;
+		memcpy(&word, bytes, sizeof word);
+		word ^= crc;
+		crc = tables[7][word & 0xff] ^ tables[6][word >> 8 & 0xff] ^ tables[5][word >> 16 & 0xff] ^
+		      tables[4][word >> 24 & 0xff] ^ tables[3][word >> 32 & 0xff] ^ tables[2][word >> 40 & 0xff] ^
+		      tables[1][word >> 48 & 0xff] ^ tables[0][word >> 56];
+	}
 	for (size_t i = 0; i < length; i++)
-		crc = table[(crc ^ bytes[i]) & 0xff] ^ (crc >> 8);
+		crc = tables[0][(crc ^ bytes[i]) & 0xff] ^ (crc >> 8);
 	return ~crc;
 }
 
@@ -594,6 +607,8 @@ static const char *load_pages(void)
 	const char *problem = load_map(config.page_map);
 	if (problem == NULL && !is_our_timeline())
 		return "the page map belongs to another timeline";
+	if (problem == NULL)
+		problem = files_load();
 	if (problem == NULL) {
 		page_checksum_load();
 		evict_load();

@@ -91,6 +91,8 @@ EXPORT int unlink(const char *path)
 	struct file_key key;
 	if (!map_key_of(path, &key))
 		return remove_name(path);
+	if (files_check(&key, path) != 0)
+		return -1;
 	stamps_note_removal(&key);
 	grow_hold();
 	int result = remove_name(path);
@@ -164,6 +166,8 @@ EXPORT int rename(const char *from, const char *to)
 		errno = EXDEV;
 		return -1;
 	}
+	if (files_check(&source, from) != 0 || (is_to_relation && files_check(&target, to) != 0))
+		return -1;
 	stamps_note_removal(&source);
 	if (is_to_relation)
 		stamps_note_removal(&target);
@@ -207,15 +211,15 @@ FILE *fopen64(const char *path, const char *mode) EXPORT_ALIAS("fopen");
 
 /* --- stat and directory listings --- */
 
-/*
- * Creates the relation file at this path if the page map lists it and it does not exist yet. Returns false if that
- * fails.
- */
+/* Checks or creates the relation file at this path, if this is its first use. Returns false if that fails. */
 static bool may_look(const char *path)
 {
 	ready();
-	const struct map_entry *entry = live_entry(path);
-	return entry == NULL || files_make(entry, path) == 0;
+	struct file_key key;
+	if (!config.active || !map_key_of(path, &key))
+		return true;
+	const struct map_entry *entry = map_find(&key);
+	return files_check(&key, path) == 0 && (entry == NULL || files_make(entry, path) == 0);
 }
 
 EXPORT int access(const char *path, int mode) { return may_look(path) ? real.access(control_path(path), mode) : -1; }
@@ -271,5 +275,5 @@ EXPORT DIR *opendir(const char *path)
 		errno = EACCES;
 		return NULL;
 	}
-	return config.active && files_make_all(path) != 0 ? NULL : installed_opendir(path);
+	return config.active && files_make_all(path) != 0 ? NULL : installed_opendir(files_listed(path));
 }

@@ -30,6 +30,15 @@ bool relcache_stays(const char *path);
 
 /* --- files.c --- */
 
+/* Loads the sizes of a kept cache's relation files. Returns NULL, or a description of the problem. */
+const char *files_load(void);
+/*
+ * Call before any use of the relation file `key` as `path`. At the first use since a wake, restores the size that the
+ * file had at the suspend. Returns -1 with errno set on failure.
+ */
+int files_check(const struct file_key *key, const char *path);
+/* Returns the directory to open for a listing of `directory`. */
+const char *files_listed(const char *directory);
 /*
  * Call before using the relation file of a page map entry as `path`. Creates the file if that was deferred until its
  * first use. Returns -1 with errno set on failure.
@@ -37,7 +46,7 @@ bool relcache_stays(const char *path);
 int files_make(const struct map_entry *entry, const char *path);
 /*
  * Call before listing a directory. Creates those of its relation files that the page map lists but that do not exist
- * yet.
+ * yet, and checks those of a kept cache.
  */
 int files_make_all(const char *directory);
 /*

@@ -158,7 +158,7 @@ static int open_at(int directory, const char *path, int flags, mode_t mode)
 		}
 		is_relation = map_key_of(named, &key);
 		entry = is_relation ? map_find(&key) : NULL;
-		if (entry != NULL && files_make(entry, named) != 0)
+		if ((is_relation && files_check(&key, named) != 0) || (entry != NULL && files_make(entry, named) != 0))
 			return -1;
 		if ((flags & O_TRUNC) != 0 && is_relation && truncate(named, 0) != 0 && errno != ENOENT)
 			return -1;
