@@ -17,6 +17,7 @@ import type { CheckPoint } from '../postgres/checkpoint.ts';
 import { CONTROL_FILE_SIZE } from '../postgres/control-file.ts';
 import type { ControlFileParameters } from '../postgres/control-file.ts';
 import type { Lsn } from '../postgres/lsn.ts';
+import type { Forks } from '../postgres/relation.ts';
 
 /** The identity and size of one relation fork in a basebackup. Its pages are not included. */
 export interface BasebackupRelation {
@@ -91,6 +92,11 @@ export interface Basebackup extends BasebackupPosition {
   readonly relations: readonly BasebackupRelation[];
 }
 
+/** A basebackup as a starting compute uses it. Its statistics may be deflated (api/files/saved-statistics.ts). */
+export interface StartBasebackup extends Omit<Basebackup, 'relations'> {
+  readonly relations: Forks<BasebackupRelation>;
+}
+
 /**
  * The JSON header of an encoded basebackup. The control file, relation list and file contents follow in a binary
  * attachment.
@@ -133,24 +139,35 @@ export function encodeBasebackup(backup: Basebackup): { header: BasebackupHeader
  * attachment. Throws RangeError if the header does not match the attachment.
  */
 export function decodeBasebackup(header: BasebackupHeader, attachment: Buffer): Basebackup {
+  const basebackup = decodeStartBasebackup(header, attachment);
+  const relations: BasebackupRelation[] = [];
+  basebackup.relations.forEach((relation) => relations.push(relation));
+  return { ...basebackup, relations };
+}
+
+/** Like `decodeBasebackup`, but decodes each relation fork only while it is visited. */
+export function decodeStartBasebackup(header: BasebackupHeader, attachment: Buffer): StartBasebackup {
   const { relationCount, files: fileLengths, decodingFileCount, ...position } = header;
   const tableEnd = CONTROL_FILE_SIZE + relationCount * RELATION_SIZE;
   const length = fileLengths.reduce((sum, file) => sum + file.length, tableEnd);
   if (attachment.length !== length) {
     throw new RangeError(`basebackup attachment has ${attachment.length} bytes, but its header specifies ${length}`);
   }
-  const relations: BasebackupRelation[] = [];
   const view = new DataView(attachment.buffer, attachment.byteOffset, tableEnd);
-  for (let at = CONTROL_FILE_SIZE; at < tableEnd; at += RELATION_SIZE) {
-    relations.push({
-      spc: view.getUint32(at, true),
-      db: view.getUint32(at + 4, true),
-      rel: view.getUint32(at + 8, true),
-      fork: attachment[at + 12]!,
-      sourceFork: attachment[at + 13]!,
-      blocks: view.getUint32(at + 16, true),
-    });
-  }
+  const relations: Forks<BasebackupRelation> = {
+    forEach(visit) {
+      for (let at = CONTROL_FILE_SIZE; at < tableEnd; at += RELATION_SIZE) {
+        visit({
+          spc: view.getUint32(at, true),
+          db: view.getUint32(at + 4, true),
+          rel: view.getUint32(at + 8, true),
+          fork: view.getUint8(at + 12),
+          sourceFork: view.getUint8(at + 13),
+          blocks: view.getUint32(at + 16, true),
+        });
+      }
+    },
+  };
   let at = tableEnd;
   const files = fileLengths.map(({ path, length: fileLength }) => {
     const bytes = attachment.subarray(at, at + fileLength);

@@ -10,6 +10,7 @@ import type { Token } from '../base/trust/credentials.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { RelationForkKey } from '../postgres/relation.ts';
 import { type Basebackup, type BasebackupHeader, decodeBasebackup } from './basebackup.ts';
+import { decodeStartBasebackup, type StartBasebackup } from './basebackup.ts';
 import type { BaseChoice, BaseRequest } from './bases.ts';
 import type { SafekeeperAddress, TimelineIdentity } from './safekeeper.ts';
 
@@ -497,6 +498,20 @@ export class PageserverClient {
     const options = { timeoutMs: timeoutMs + WAIT_MARGIN_MS, hasOwnLimit: true, signal };
     const { result, attachment } = await this.#rpc.call('basebackup', { timelineId, lsn, timeoutMs, isWhole }, options);
     return decodeBasebackup(result as BasebackupHeader, attachment ?? Buffer.alloc(0));
+  }
+
+  /** Like `basebackup`, in the form that is fastest for a compute's start. */
+  async startBasebackup(
+    timelineId: string,
+    lsn: Lsn | undefined,
+    timeoutMs: number,
+    signal: AbortSignal,
+  ): Promise<StartBasebackup> {
+    const options = { timeoutMs: timeoutMs + WAIT_MARGIN_MS, hasOwnLimit: true, signal };
+    // A pageserver of a release up to 0.14 ignores `takesDeflated`.
+    const params = { timelineId, lsn, timeoutMs, isWhole: false, takesDeflated: true };
+    const { result, attachment } = await this.#rpc.call('basebackup', params, options);
+    return decodeStartBasebackup(result as BasebackupHeader, attachment ?? Buffer.alloc(0));
   }
 
   /**

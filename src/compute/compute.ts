@@ -24,7 +24,7 @@ import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import { type Client, DatabaseError } from 'pg';
-import type { Basebackup } from '../api/basebackup.ts';
+import type { StartBasebackup } from '../api/basebackup.ts';
 import type { AdoptionReport, CatalogChange, CatalogSpec, ClusterCatalog, RoleSpec } from '../api/control.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import { STATEMENT_STATISTICS } from '../api/settings/preload-libraries.ts';
@@ -859,7 +859,7 @@ async function prepareDirectory(
   // determines that LSN.
   const startLsn = unusable === undefined ? lsn : (await election).startLsn;
   const replaced = unusable?.endLsn === startLsn ? unusable : undefined;
-  const fetching = pageserver.basebackup(timelineId, startLsn, BASEBACKUP_TIMEOUT_MS, signal);
+  const fetching = pageserver.startBasebackup(timelineId, startLsn, BASEBACKUP_TIMEOUT_MS, signal);
   fetching.catch(() => {}); // Prevent an unhandled rejection. The basebackup is awaited below.
   await ownTurn(); // Yield, so that the basebackup request is sent before the synchronous steps below.
   signal.throwIfAborted();
@@ -892,7 +892,7 @@ async function replaceCache(
   { log }: ComputeOptions,
   cache: UnusableCache,
   target: InstanceTarget,
-  { relations }: Basebackup,
+  { relations }: StartBasebackup,
 ): Promise<void> {
   const hasLostUnlogged = !(await moveUnloggedRelations(cache, target, relations));
   discardInstance(cache.instanceDir);

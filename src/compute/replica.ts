@@ -156,7 +156,7 @@ async function startPostgres(
   try {
     const basebackup = await times.lap(
       'basebackup',
-      pageserver.basebackup(timelineId, start.lsn, BASEBACKUP_TIMEOUT_MS, signal),
+      pageserver.startBasebackup(timelineId, start.lsn, BASEBACKUP_TIMEOUT_MS, signal),
     );
     const target = {
       instanceDir: newInstance(cacheDir),

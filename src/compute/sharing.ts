@@ -1,10 +1,10 @@
 /** Connects a starting compute to a base (pgdata/bases.ts). */
-import type { Basebackup } from '../api/basebackup.ts';
+import type { StartBasebackup } from '../api/basebackup.ts';
 import type { ComputeSpec } from '../api/control.ts';
 import { ownTurn } from '../base/concurrency/own-turn.ts';
 import type { ComputeEnvironment, ComputeOptions } from './compute-options.ts';
 import type { BaseGroup, BaseUse, BaseUser } from './pgdata/bases.ts';
-import { type InstanceTarget, toRelationFork, writePageMap } from './pgdata/data-directory.ts';
+import { type InstanceTarget, relationForksOf, writePageMap } from './pgdata/data-directory.ts';
 import type { PageMapHeader } from './pgdata/page-map.ts';
 
 /**
@@ -13,11 +13,11 @@ import type { PageMapHeader } from './pgdata/page-map.ts';
  */
 export async function writeSharedInstance(
   options: ComputeOptions,
-  { target, basebackup, signal }: { target: InstanceTarget; basebackup: Basebackup; signal: AbortSignal },
+  { target, basebackup, signal }: { target: InstanceTarget; basebackup: StartBasebackup; signal: AbortSignal },
   writeDirectory: () => void,
 ): Promise<BaseUse | undefined> {
   await ownTurn();
-  const relations = basebackup.relations.map(toRelationFork);
+  const relations = relationForksOf(basebackup);
   const user = userOf(options);
   const attaching = user && options.environment.bases.attach(user, basebackup.lsn, relations, signal);
   try {

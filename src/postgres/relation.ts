@@ -46,6 +46,14 @@ export interface RelationFile extends RelationForkKey {
   readonly segment: number;
 }
 
+/**
+ * A list of forks that may build each item as it is visited. Holding an object for each of many thousands of forks
+ * would make a compute's start wait for garbage collection. An array is such a list too.
+ */
+export interface Forks<Fork extends RelationForkKey> {
+  forEach(visit: (fork: Fork) => void): void;
+}
+
 const FORK_NAMES = ['main', 'fsm', 'vm', 'init'] as const;
 const FORK_SUFFIXES = ['', '_fsm', '_vm', '_init'] as const;
 

@@ -6,7 +6,7 @@
  */
 import { readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
-import type { Basebackup } from '../../api/basebackup.ts';
+import type { StartBasebackup } from '../../api/basebackup.ts';
 import { StrataError } from '../../base/errors.ts';
 import { decodeFilenodeMap } from '../../postgres/catalog/catalog-files.ts';
 import { GLOBAL_TABLESPACE } from '../../postgres/relation.ts';
@@ -40,14 +40,13 @@ const MAP_PATH = 'global/pg_filenode.map';
  * Returns whether pg_subscription has any pages. Most clusters never had a subscription, and can skip the single-user
  * session.
  */
-export function mayHaveSubscriptions({ files, relations }: Pick<Basebackup, 'files' | 'relations'>): boolean {
+export function mayHaveSubscriptions({ files, relations }: Pick<StartBasebackup, 'files' | 'relations'>): boolean {
   const file = catalogFile(files.find(({ path }) => path === MAP_PATH)?.bytes);
-  return (
-    file === undefined ||
-    relations.some(
-      ({ spc, rel, fork, blocks }) => spc === GLOBAL_TABLESPACE && rel === file && fork === 0 && blocks > 0,
-    )
-  );
+  let hasPages = false;
+  relations.forEach(({ spc, rel, fork, blocks }) => {
+    hasPages ||= spc === GLOBAL_TABLESPACE && rel === file && fork === 0 && blocks > 0;
+  });
+  return file === undefined || hasPages;
 }
 
 /**

@@ -37,7 +37,7 @@ import { crc32 } from 'node:zlib';
 import { type BasePoint, CHANGED_RANGE_WORDS } from '../../api/bases.ts';
 import { writeLsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
-import type { RelationForkKey } from '../../postgres/relation.ts';
+import type { Forks, RelationForkKey } from '../../postgres/relation.ts';
 import { type FileOwner, readBootId, type RelationFork } from './page-map.ts';
 
 export interface BaseDescription {
@@ -69,17 +69,24 @@ const STAT_BLOCK_BYTES = 512;
 export function createBaseFiles(
   directory: string,
   { projectId, point }: Omit<BaseDescription, 'forksCrc'>,
-  relations: readonly RelationFork[],
+  relations: Forks<RelationFork>,
   owner?: FileOwner,
 ): BaseDescription {
-  const words: number[] = [];
+  let forkCount = 0;
+  relations.forEach(() => forkCount++);
+  const words = new Uint32Array(forkCount * FORK_WORDS);
+  let at = 0;
   let pageCount = 0;
-  for (const { spc, db, rel, fork, blocks, source } of relations) {
-    if (source !== undefined || blocks === 0 || pageCount + blocks > PAGES_MAX) continue;
-    words.push(spc, db, rel, fork, blocks);
+  relations.forEach(({ spc, db, rel, fork, blocks, source }) => {
+    if (source !== undefined || blocks === 0 || pageCount + blocks > PAGES_MAX) return;
+    words[at++] = spc;
+    words[at++] = db;
+    words[at++] = rel;
+    words[at++] = fork;
+    words[at++] = blocks;
     pageCount += blocks;
-  }
-  const forks = Uint32Array.from(words);
+  });
+  const forks = words.subarray(0, at);
   const header = Buffer.alloc(BASE_HEADER_BYTES);
   header.write('STRPBASE', 0, 'latin1');
   header.writeUInt32LE(VERSION, 8);
@@ -121,16 +128,26 @@ export function readBaseDescription(directory: string): BaseDescription | undefi
 export function shareForks(
   directory: string,
   { forksCrc }: BaseDescription,
-  relations: readonly RelationFork[],
+  relations: Forks<RelationFork>,
   changed: Uint32Array,
-): RelationFork[] {
+): Forks<RelationFork> {
   const bytes = readFileSync(join(directory, 'forks'));
   if (crc32(bytes) !== forksCrc) throw new Error(`the list of forks in ${directory} has a wrong checksum`);
   const forks = new Uint32Array(new Uint8Array(bytes).buffer);
+  return {
+    forEach(visit) {
+      const share = sharerOf(forks, changed);
+      relations.forEach((relation) => visit(share(relation)));
+    },
+  };
+}
+
+/** Returns the function that annotates one fork for `shareForks`. It must get the forks in ascending order. */
+function sharerOf(forks: Uint32Array, changed: Uint32Array): (relation: RelationFork) => RelationFork {
   let at = 0;
   let firstPage = 0;
   let changedAt = 0;
-  return relations.map((relation) => {
+  return (relation) => {
     // Never read an unlogged relation's main fork from the base. It starts as a copy of the init fork, and its changes
     // are not in the WAL.
     if (relation.source !== undefined) return relation;
@@ -151,7 +168,7 @@ export function shareForks(
       blocks,
       shared: { firstPage, blocks: Math.min(blocks, forks[at + 4]!), changed: ranges },
     };
-  });
+  };
 }
 
 /**

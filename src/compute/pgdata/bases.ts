@@ -25,6 +25,7 @@ import type { Logger } from '../../base/log.ts';
 import { ownTurn } from '../../base/concurrency/own-turn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
+import type { Forks } from '../../postgres/relation.ts';
 import {
   allocatedBaseBytes,
   type BaseDescription,
@@ -85,7 +86,7 @@ export interface BaseUser extends BaseGroup {
 export interface SharedStart {
   readonly base: BaseUse | undefined;
   /** The compute's relation forks, each with the position of its pages in the base. */
-  readonly relations: readonly RelationFork[];
+  readonly relations: Forks<RelationFork>;
 }
 
 interface Base extends BaseDescription {
@@ -221,15 +222,11 @@ export class Bases {
    * Finds or creates the base for a compute that starts at `lsn` with these forks. On failure, the compute gets no
    * base.
    */
-  async attach(
-    user: BaseUser,
-    lsn: Lsn,
-    relations: readonly RelationFork[],
-    signal: AbortSignal,
-  ): Promise<SharedStart> {
+  async attach(user: BaseUser, lsn: Lsn, relations: Forks<RelationFork>, signal: AbortSignal): Promise<SharedStart> {
     const unshared = { base: undefined, relations };
     if (areBasesDisabled()) return unshared;
-    const totalBlocks = relations.reduce((sum, { blocks }) => sum + blocks, 0);
+    let totalBlocks = 0;
+    relations.forEach(({ blocks }) => (totalBlocks += blocks));
     const choosing = AbortSignal.any([signal, AbortSignal.timeout(CHOICE_TIMEOUT_MS)]);
     try {
       for (;;) {
@@ -358,7 +355,7 @@ export class Bases {
     user: BaseUser,
     { point, changed }: BaseChoice,
     offered: readonly Base[],
-    relations: readonly RelationFork[],
+    relations: Forks<RelationFork>,
   ): SharedStart | undefined {
     const usable = this.#usableBy(user);
     const existing = usable.find((base) => isSamePoint(base.point, point));
@@ -383,7 +380,7 @@ export class Bases {
     }
   }
 
-  #create(user: BaseUser, point: BasePoint, relations: readonly RelationFork[]): Base {
+  #create(user: BaseUser, point: BasePoint, relations: Forks<RelationFork>): Base {
     const id = randomBytes(16).toString('hex');
     const { path, projectId } = this.#groupOf(user);
     const directory = join(path, id);

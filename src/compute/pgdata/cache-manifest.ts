@@ -28,13 +28,19 @@ import {
   readSync,
   writeFileSync,
 } from 'node:fs';
-import { dirname, join } from 'node:path';
+import { basename, dirname, join } from 'node:path';
 import { crc32 } from 'node:zlib';
 import { sharedTurn } from '../../base/concurrency/own-turn.ts';
-import { DEFAULT_TABLESPACE, parseRelationPath, type RelationFile } from '../../postgres/relation.ts';
+import {
+  DEFAULT_TABLESPACE,
+  FORK_INIT,
+  parseRelationPath,
+  type RelationFile,
+  relationFileName,
+} from '../../postgres/relation.ts';
 import { checksumDirectoryOf } from './page-checksums.ts';
 import { type FileOwner, pageMapCrc, sealPageMap, unloggedRelationsOf } from './page-map.ts';
-import { readUncheckedFiles, type SizedFile, SIZES_FILE, writeRelationSizes } from './relation-sizes.ts';
+import { type SizedFile, SIZES_FILE, UncheckedFiles, writeRelationSizes } from './relation-sizes.ts';
 
 export type CacheCondition =
   | { readonly kind: 'intact' }
@@ -72,15 +78,16 @@ export async function writeManifest(instanceDir: string, owner: FileOwner | unde
   const pageMap = join(instanceDir, PAGE_MAP_FILE);
   sealPageMap(pageMap);
   const unlogged = unloggedRelationsOf(pageMap);
-  const unchecked = readUncheckedFiles(instanceDir);
-  const sized = [...unchecked.values()];
+  const unchecked = new UncheckedFiles(instanceDir);
+  const used: SizedFile[] = [];
   const listedAtMs: Record<string, number> = {};
   const listDatabase = (directory: string): string[] => {
     listedAtMs[directory] = lstatSync(`${instanceDir}/${directory}`).ctimeMs;
-    const paths = list(instanceDir, directory).filter((path) => !unchecked.has(path.slice(DATA_PREFIX.length)));
-    for (const path of paths) {
-      const file = path.endsWith('_init') ? relationFileAt(path) : undefined;
-      if (file !== undefined) unlogged.add(`${file.db}/${file.rel}`);
+    const paths: string[] = [];
+    for (const name of readdirSync(`${instanceDir}/${directory}`)) {
+      const file = relationFileAt(`${directory}/${name}`);
+      if (file?.fork === FORK_INIT) unlogged.add(`${file.db}/${file.rel}`);
+      if (file === undefined || !unchecked.has(file)) paths.push(`${directory}/${name}`);
     }
     return paths;
   };
@@ -88,13 +95,13 @@ export async function writeManifest(instanceDir: string, owner: FileOwner | unde
     const file = relationFileAt(path);
     if (file?.spc !== DEFAULT_TABLESPACE || unlogged.has(`${file.db}/${file.rel}`)) return false;
     const { spc, db, rel, fork, segment } = file;
-    sized.push({ spc, db, rel, fork, segment, sizeBytes: lstatSync(`${instanceDir}/${path}`).size });
+    used.push({ spc, db, rel, fork, segment, sizeBytes: lstatSync(`${instanceDir}/${path}`).size });
     return true;
   };
   const files = await describeInstance(instanceDir, listDatabase, takeLogged);
   const unreadable = Object.keys(files).find((path) => files[path]!.startsWith('unreadable'));
   if (unreadable !== undefined) throw new Error(`${join(instanceDir, unreadable)} is ${files[unreadable]}`);
-  const sizesCrc = writeRelationSizes(instanceDir, sized, owner);
+  const sizesCrc = writeRelationSizes(instanceDir, unchecked, used, owner);
   const text = JSON.stringify({ version: VERSION, files, listedAtMs, sizesCrc } satisfies Manifest);
   writeFileSync(join(instanceDir, MANIFEST_FILE), text, { mode: 0o600 });
   return crc32(text);
@@ -107,15 +114,15 @@ export async function checkManifest(instanceDir: string, manifestCrc: number | u
   const { files: expected, listedAtMs, sizesCrc } = manifest;
   const areSizesIntact = hasSizes(instanceDir, sizesCrc);
   const listed = Map.groupBy(Object.keys(expected), (path) => dirname(path));
-  let sized: ReadonlyMap<string, SizedFile> | undefined;
+  let sized: UncheckedFiles | undefined;
   const found = await describeInstance(instanceDir, (directory) => {
     // Without the sizes, the cache is rebuilt, and only the files in the manifest can still be used.
     if (!areSizesIntact || lstatSync(`${instanceDir}/${directory}`).ctimeMs === listedAtMs?.[directory])
       return listed.get(directory) ?? [];
-    const prefix = `${directory.slice(DATA_PREFIX.length)}/`;
-    for (const [path, { sizeBytes }] of (sized ??= readUncheckedFiles(instanceDir))) {
-      if (path.startsWith(prefix)) expected[DATA_PREFIX + path] = String(sizeBytes);
-    }
+    const db = Number(basename(directory));
+    (sized ??= new UncheckedFiles(instanceDir)).forEach((file) => {
+      if (file.db === db) expected[`${directory}/${relationFileName(file)}`] = String(file.sizeBytes);
+    });
     return list(instanceDir, directory);
   });
   const paths = Object.keys({ ...expected, ...found }).filter((path) => expected[path] !== found[path]);

@@ -35,14 +35,16 @@ import {
   writeSync,
 } from 'node:fs';
 import { dirname, join } from 'node:path';
-import type { Basebackup, BasebackupFile } from '../../api/basebackup.ts';
+import type { StartBasebackup, BasebackupFile } from '../../api/basebackup.ts';
 import type { PgSettings } from '../../api/settings/endpoint-settings.ts';
 import { isSlot, WARM_PAGES_PATH } from '../../api/files/decoding-files.ts';
+import { DEFLATED_STATISTICS_PATH, inflateStatistics, STATISTICS_PATH } from '../../api/files/saved-statistics.ts';
 import type { Certificate } from '../../base/trust/certificate.ts';
 import { DB_SHUTDOWNED, decodeControlFile, encodeControlFile } from '../../postgres/control-file.ts';
 import { type ForgedCheckpoint, forgeShutdownCheckpoint } from '../../postgres/forge-checkpoint.ts';
 import { type Lsn, segmentOffset, WAL_SEGMENT_SIZE, walFileName } from '../../postgres/lsn.ts';
 import { decodeOriginsFile, ORIGINS_FILE_PATH } from '../../postgres/replication-origin.ts';
+import type { Forks } from '../../postgres/relation.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { WAL_TIMELINE_ID } from '../../postgres/wal/page-header.ts';
 import { encodePhysicalSlot } from '../../postgres/wal/replication-slot.ts';
@@ -119,7 +121,7 @@ export function createDataDirectory(instanceDir: string, user: UnixUser | undefi
  * Writes the files that a primary's postmaster reads before it initializes its shared memory. `writeDataDirectory` must
  * follow.
  */
-export function writeStartupFiles(target: InstanceTarget, basebackup: Basebackup): void {
+export function writeStartupFiles(target: InstanceTarget, basebackup: StartBasebackup): void {
   writeVersionAndConfiguration(target, [...basebackup.files, ...basebackup.decodingFiles]);
   const forged = forgeShutdownCheckpoint({
     controlFile: decodeControlFile(basebackup.controlFile),
@@ -134,7 +136,7 @@ export function writeStartupFiles(target: InstanceTarget, basebackup: Basebackup
 }
 
 /** Writes the remaining files of a primary. `writePageMap` must follow. */
-export function writeDataDirectory(target: InstanceTarget, basebackup: Basebackup, fullVersion: string): void {
+export function writeDataDirectory(target: InstanceTarget, basebackup: StartBasebackup, fullVersion: string): void {
   writeState(target, basebackup, withRelationCaches(basebackup, fullVersion));
   placeProposerSlot(target, basebackup.lsn);
 }
@@ -172,7 +174,7 @@ export interface WalOrigin {
  * Writes the data directory of a hot standby, which replays the branch's WAL from a checkpoint. `basebackup` is the
  * state at which replay starts.
  */
-export function writeStandbyDirectory(target: InstanceTarget, basebackup: Basebackup, origin: WalOrigin): void {
+export function writeStandbyDirectory(target: InstanceTarget, basebackup: StartBasebackup, origin: WalOrigin): void {
   const { instanceDir } = target;
   const owned = new OwnedFiles(target.user);
   const warmPages = basebackup.decodingFiles.filter(({ path }) => path === WARM_PAGES_PATH);
@@ -216,7 +218,7 @@ export function writeStandbySettings(
   target: Pick<InstanceTarget, 'instanceDir' | 'timelineId' | 'user' | 'pgSettings'>,
   pgVersion: PgVersion,
   safekeepers: WalOrigin['safekeepers'],
-  parameters: Basebackup['parameters'],
+  parameters: StartBasebackup['parameters'],
 ): void {
   const settings = standbySettings({
     pgVersion,
@@ -271,12 +273,19 @@ function writeVersionAndConfiguration(target: InstanceTarget, files: readonly Ba
 }
 
 /** Writes the basebackup's files and directories, except for PG_VERSION and the control file. */
-function writeState(target: InstanceTarget, basebackup: Basebackup, decodingFiles: Basebackup['decodingFiles']): void {
+function writeState(
+  target: InstanceTarget,
+  basebackup: StartBasebackup,
+  decodingFiles: StartBasebackup['decodingFiles'],
+): void {
   const { instanceDir, user, settings } = target;
   const dataDir = join(instanceDir, 'data');
   const owned = new OwnedFiles(user);
   for (const { db } of basebackup.databases) if (db !== 0) owned.folder(join(dataDir, 'base', String(db)));
-  for (const { path, bytes } of basebackup.files) if (path !== VERSION_FILE) owned.file(join(dataDir, path), bytes);
+  for (const { path, bytes } of basebackup.files) {
+    if (path === DEFLATED_STATISTICS_PATH) owned.file(join(dataDir, STATISTICS_PATH), inflateStatistics(bytes));
+    else if (path !== VERSION_FILE) owned.file(join(dataDir, path), bytes);
+  }
   for (const { path, length } of basebackup.absentFiles) owned.absentFile(join(dataDir, path), length);
   for (const { path, bytes } of decodingFiles) {
     if (isSlot(path)) owned.folder(join(dataDir, dirname(path)));
@@ -417,9 +426,14 @@ export function removeEarlierKeys(cacheDir: string): void {
   }
 }
 
-export function toRelationFork(relation: Basebackup['relations'][number]): RelationFork {
-  const { spc, db, rel, fork, sourceFork, blocks } = relation;
-  return fork === sourceFork ? relation : { spc, db, rel, fork, blocks, source: { rel, fork: sourceFork } };
+export function relationForksOf({ relations }: StartBasebackup): Forks<RelationFork> {
+  return {
+    forEach: (visit) =>
+      relations.forEach((relation) => {
+        const { spc, db, rel, fork, sourceFork, blocks } = relation;
+        visit(fork === sourceFork ? relation : { spc, db, rel, fork, blocks, source: { rel, fork: sourceFork } });
+      }),
+  };
 }
 
 /** Returns the number of replication origins in the data directory. */

@@ -91,6 +91,7 @@ import {
   DEFAULT_TABLESPACE,
   FORK_INIT,
   FORK_MAIN,
+  type Forks,
   type RelationFile,
   type RelationForkKey,
   relationSegmentPath,
@@ -169,7 +170,7 @@ export interface FileOwner {
 export interface PageMapOptions {
   readonly startLsn: Lsn;
   readonly timelineId: string;
-  readonly relations: readonly RelationFork[];
+  readonly relations: Forks<RelationFork>;
   /** The base's ID, 32 hex digits. Required if any fork in `relations` has blocks in the base. */
   readonly baseId?: string | undefined;
   /**
@@ -528,11 +529,11 @@ export function relationBytes(dataDir: string): number {
 export function createSparseRelationFiles(
   dataDir: string,
   pgVersion: PgVersion,
-  relations: readonly RelationFork[],
+  relations: Forks<RelationFork>,
   owner?: FileOwner,
 ): void {
   const directories = new Set<string>();
-  for (const relation of relations) {
+  relations.forEach((relation) => {
     const segmentCount = Math.max(1, Math.ceil(relation.blocks / BLOCKS_PER_SEGMENT));
     for (let segment = 0; segment < segmentCount; segment++) {
       const path = join(dataDir, relationSegmentPath({ ...relation, segment }, pgVersion));
@@ -550,20 +551,23 @@ export function createSparseRelationFiles(
         closeSync(file);
       }
     }
-  }
+  });
 }
 
 /** Creates the directories for the forks' files, which is all that a page map with `filesOnFirstUse` needs. */
 export function createRelationDirectories(
   dataDir: string,
   pgVersion: PgVersion,
-  relations: readonly RelationFork[],
+  relations: Forks<RelationFork>,
   owner?: FileOwner,
 ): void {
-  const firsts = relations.filter(
-    ({ spc, db }, at) => at === 0 || spc !== relations[at - 1]!.spc || db !== relations[at - 1]!.db,
-  );
-  const directories = new Set(firsts.map(({ spc, db }) => databasePath(spc, db, pgVersion)));
+  const directories = new Set<string>();
+  let [lastSpc, lastDb] = [-1, -1];
+  relations.forEach(({ spc, db }) => {
+    if (spc !== lastSpc || db !== lastDb) directories.add(databasePath(spc, db, pgVersion));
+    lastSpc = spc;
+    lastDb = db;
+  });
   for (const directory of directories) makeDirectory(join(dataDir, directory), owner);
 }
 
@@ -616,11 +620,12 @@ interface EncodedTable {
   readonly changed: readonly { readonly shared: SharedBlocks; readonly statesOffset: number }[];
 }
 
-/** Allocates no object per entry, because a start waits for this and can have hundreds of thousands of entries. */
+/** Keeps no object per entry, because a start waits for this and can have hundreds of thousands of entries. */
 function encodeTable(options: PageMapOptions): EncodedTable {
   const segmentsMin = options.filesOnFirstUse ? 1 : 0;
   const segmentsFor = (blocks: number): number => Math.max(segmentsMin, Math.ceil(blocks / BLOCKS_PER_SEGMENT));
-  const entryCount = options.relations.reduce((sum, { blocks }) => sum + segmentsFor(blocks), 0);
+  let entryCount = 0;
+  options.relations.forEach(({ blocks }) => (entryCount += segmentsFor(blocks)));
   const furtherEntries = options.grows ? (options.isCompact ? COMPACT_FURTHER_ENTRIES : FURTHER_ENTRIES) : 0;
   const entryRoom = entryCount + furtherEntries;
   const slotCount = slotsFor(entryRoom);
@@ -637,7 +642,7 @@ function encodeTable(options: PageMapOptions): EncodedTable {
   let nextStates = statesOffset;
   let number = 0;
   const changed: { shared: SharedBlocks; statesOffset: number }[] = [];
-  for (const relation of options.relations) {
+  options.relations.forEach((relation) => {
     const { spc, db, rel, fork, source } = relation;
     const isLogged = spc === DEFAULT_TABLESPACE && fork === FORK_MAIN && (source?.fork ?? fork) === FORK_MAIN;
     const isFixed = options.isCompact === true && rel < FIRST_USER_RELATION && rel !== LARGE_OBJECT_RELATION;
@@ -666,7 +671,7 @@ function encodeTable(options: PageMapOptions): EncodedTable {
       while (words[indexOffset / 4 + slot] !== 0) slot = (slot + 1) & (slotCount - 1);
       words[indexOffset / 4 + slot] = number + 1;
     }
-  }
+  });
 
   const length = nextStates + furtherEntries * BLOCKS_PER_SEGMENT;
   bytes.write(MAGIC, 0, 'latin1');

@@ -18,7 +18,7 @@
 import { existsSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { crc32 } from 'node:zlib';
-import { DEFAULT_TABLESPACE, type RelationFile, relationFileName } from '../../postgres/relation.ts';
+import { DEFAULT_TABLESPACE, type Forks, type RelationFile } from '../../postgres/relation.ts';
 import { createSparseFile } from './base-files.ts';
 import type { FileOwner } from './page-map.ts';
 
@@ -33,39 +33,45 @@ const HEADER_WORDS = 3;
 const RECORD_WORDS = 5;
 const CHECKED = 2;
 
-/** Replaces the file with one in which all of `files` are unchecked, and returns its CRC. */
-export function writeRelationSizes(instanceDir: string, files: readonly SizedFile[], owner?: FileOwner): number {
-  const words = new Uint32Array(HEADER_WORDS + files.length * (RECORD_WORDS + 1));
-  const sorted = files.toSorted((a, b) => a.db - b.db || a.rel - b.rel || a.fork - b.fork || a.segment - b.segment);
-  let at = HEADER_WORDS;
-  for (const { db, rel, fork, segment, sizeBytes } of sorted) {
-    words.set([db, rel, fork, segment, sizeBytes], at);
-    at += RECORD_WORDS;
-  }
-  words.set([VERSION, files.length, crc32(words.subarray(HEADER_WORDS, at))]);
-  const path = join(instanceDir, SIZES_FILE);
-  rmSync(path, { force: true });
-  createSparseFile(path, Buffer.from(words.buffer), words.byteLength, owner);
-  return crc32(words);
-}
+/** The recorded files that Postgres has not used since the last suspend, in ascending order. */
+export class UncheckedFiles implements Forks<SizedFile> {
+  readonly #records: Uint32Array = new Uint32Array();
+  readonly #states: Uint32Array = new Uint32Array();
 
-/**
- * Returns the files that Postgres has not used since the last suspend, by their paths in the data directory. Throws if
- * the list is corrupt.
- */
-export function readUncheckedFiles(instanceDir: string): Map<string, SizedFile> {
-  const files = new Map<string, SizedFile>();
-  const path = join(instanceDir, SIZES_FILE);
-  if (!existsSync(path)) return files;
-  const bytes = new Uint8Array(readFileSync(path));
-  const words = new Uint32Array(bytes.buffer, 0, bytes.length >> 2);
-  const [version, count = 0, crc] = words;
-  const statesAt = HEADER_WORDS + count * RECORD_WORDS;
-  if (version !== VERSION || words.length !== statesAt + count || crc32(words.subarray(HEADER_WORDS, statesAt)) !== crc)
-    throw new Error(`${path} is corrupt`);
-  for (let number = 0, at = HEADER_WORDS; number < count; number++, at += RECORD_WORDS) {
-    if (words[statesAt + number] === CHECKED) continue;
-    const file = {
+  /** Throws if the list is corrupt. */
+  constructor(instanceDir: string) {
+    const path = join(instanceDir, SIZES_FILE);
+    if (!existsSync(path)) return;
+    const bytes = new Uint8Array(readFileSync(path));
+    const words = new Uint32Array(bytes.buffer, 0, bytes.length >> 2);
+    const [version, count = 0, crc] = words;
+    this.#records = words.subarray(HEADER_WORDS, HEADER_WORDS + count * RECORD_WORDS);
+    this.#states = words.subarray(HEADER_WORDS + count * RECORD_WORDS);
+    if (version !== VERSION || this.#states.length !== count || crc32(this.#records) !== crc)
+      throw new Error(`${path} is corrupt`);
+  }
+
+  has(file: RelationFile): boolean {
+    if (file.spc !== DEFAULT_TABLESPACE) return false;
+    for (let low = 0, high = this.#states.length; low < high;) {
+      const middle = (low + high) >> 1;
+      const order = compareFiles(this.#at(middle), file);
+      if (order === 0) return this.#states[middle] !== CHECKED;
+      if (order < 0) low = middle + 1;
+      else high = middle;
+    }
+    return false;
+  }
+
+  forEach(visit: (file: SizedFile) => void): void {
+    for (let number = 0; number < this.#states.length; number++)
+      if (this.#states[number] !== CHECKED) visit(this.#at(number));
+  }
+
+  #at(number: number): SizedFile {
+    const words = this.#records;
+    const at = number * RECORD_WORDS;
+    return {
       spc: DEFAULT_TABLESPACE,
       db: words[at]!,
       rel: words[at + 1]!,
@@ -73,7 +79,40 @@ export function readUncheckedFiles(instanceDir: string): Map<string, SizedFile> 
       segment: words[at + 3]!,
       sizeBytes: words[at + 4]!,
     };
-    files.set(`base/${file.db}/${relationFileName(file)}`, file);
   }
-  return files;
+}
+
+/**
+ * Records the sizes of the files in `unchecked` and `used`, which must have none in common, as unchecked. Returns the
+ * CRC of the new list.
+ */
+export function writeRelationSizes(
+  instanceDir: string,
+  unchecked: UncheckedFiles,
+  used: readonly SizedFile[],
+  owner: FileOwner | undefined,
+): number {
+  let count = used.length;
+  unchecked.forEach(() => count++);
+  const words = new Uint32Array(HEADER_WORDS + count * (RECORD_WORDS + 1));
+  let at = HEADER_WORDS;
+  const append = ({ db, rel, fork, segment, sizeBytes }: SizedFile): void => {
+    words.set([db, rel, fork, segment, sizeBytes], at);
+    at += RECORD_WORDS;
+  };
+  const descending = used.toSorted((a, b) => compareFiles(b, a));
+  unchecked.forEach((file) => {
+    while (descending.length > 0 && compareFiles(descending.at(-1)!, file) < 0) append(descending.pop()!);
+    append(file);
+  });
+  descending.reverse().forEach(append);
+  words.set([VERSION, count, crc32(words.subarray(HEADER_WORDS, at))]);
+  const path = join(instanceDir, SIZES_FILE);
+  rmSync(path, { force: true });
+  createSparseFile(path, Buffer.from(words.buffer), words.byteLength, owner);
+  return crc32(words);
+}
+
+function compareFiles(a: RelationFile, b: RelationFile): number {
+  return a.db - b.db || a.rel - b.rel || a.fork - b.fork || a.segment - b.segment;
 }

@@ -11,6 +11,7 @@ import { CONTROL_FILE_PATH, decodeControlFile, encodeControlFile } from '../../p
 import {
   databasePath,
   FORK_INIT,
+  type Forks,
   parseRelationPath,
   type RelationFile,
   type RelationForkKey,
@@ -34,9 +35,12 @@ export interface UnusableCache {
 export async function moveUnloggedRelations(
   { instanceDir, condition }: UnusableCache,
   target: InstanceTarget,
-  forks: readonly RelationForkKey[],
+  forks: Forks<RelationForkKey>,
 ): Promise<boolean> {
-  const unlogged = forks.filter(({ fork }) => fork === FORK_INIT);
+  const unlogged: RelationForkKey[] = [];
+  forks.forEach((key) => {
+    if (key.fork === FORK_INIT) unlogged.push(key);
+  });
   if (unlogged.length === 0) return true;
   const names = new Set(unlogged.map(nameOf));
   const isUnlogged = (file: RelationFile | undefined): file is RelationFile =>

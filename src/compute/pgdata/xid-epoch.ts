@@ -4,14 +4,14 @@
  * epoch to storage and to standbys.
  */
 import { readFileSync } from 'node:fs';
-import type { Basebackup } from '../../api/basebackup.ts';
+import type { StartBasebackup } from '../../api/basebackup.ts';
 import { decodeControlFile } from '../../postgres/control-file.ts';
 import { controlFileOf } from './data-directory.ts';
 
 const XIDS_PER_EPOCH = 2 ** 32;
 
 /** Leaves a cluster with prepared transactions unchanged, because storage keeps them under their 64-bit IDs. */
-export function withXidEpoch(basebackup: Basebackup, epochMin = 0): Basebackup {
+export function withXidEpoch(basebackup: StartBasebackup, epochMin = 0): StartBasebackup {
   const { checkPoint, files } = basebackup;
   const nextXid = epochMin * XIDS_PER_EPOCH + (checkPoint.nextXid % XIDS_PER_EPOCH);
   if (nextXid <= checkPoint.nextXid || files.some(({ path }) => path.startsWith('pg_twophase/'))) return basebackup;

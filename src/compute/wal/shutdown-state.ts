@@ -26,7 +26,7 @@ import { slotsOf } from './earlier-wal.ts';
 import { pageVerifier } from '../pgdata/page-checksums.ts';
 import { LocalPages } from '../pgdata/page-map.ts';
 import { readRelationCaches } from '../pgdata/relation-caches.ts';
-import { readUncheckedFiles } from '../pgdata/relation-sizes.ts';
+import { UncheckedFiles } from '../pgdata/relation-sizes.ts';
 import { warmPagesOf } from '../pgdata/warm-pages.ts';
 
 const XLOG_FPI = 0xb0;
@@ -59,7 +59,7 @@ export function readShutdownState(
   fullVersion: string,
 ): ShutdownState {
   const dataDir = join(instanceDir, 'data');
-  const files = relationFiles(dataDir, readUncheckedFiles(instanceDir));
+  const files = relationFiles(dataDir, new UncheckedFiles(instanceDir));
   const written = files.filter(({ file, path }) => mayHaveState(file) && statSync(path).mtimeMs >= sinceMs);
   const pageMap = join(instanceDir, 'pages.map');
   const local = new LocalPages(pageMap, new Set(written.map(({ file }) => file.rel)));
@@ -136,13 +136,13 @@ interface FoundFile {
 }
 
 /** Lists the relation files, except for those in `unused`, which Postgres has not opened since its start. */
-function relationFiles(dataDir: string, unused: ReadonlyMap<string, unknown>): FoundFile[] {
+function relationFiles(dataDir: string, unused: UncheckedFiles): FoundFile[] {
   const directories = ['global', ...readdirSync(join(dataDir, 'base')).map((name) => `base/${name}`)];
   return directories.flatMap((directory) =>
     readdirSync(join(dataDir, directory)).flatMap((name) => {
       const path = `${directory}/${name}`;
-      const file = unused.has(path) ? undefined : parseRelationPath(path);
-      return file === undefined ? [] : [{ file, path: `${dataDir}/${path}` }];
+      const file = parseRelationPath(path);
+      return file === undefined || unused.has(file) ? [] : [{ file, path: `${dataDir}/${path}` }];
     }),
   );
 }

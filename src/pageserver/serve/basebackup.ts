@@ -7,7 +7,7 @@
  */
 
 import type { AbsentFile, Basebackup, BasebackupFile, BasebackupRelation } from '../../api/basebackup.ts';
-import { inflateStatistics, STATISTICS_PATH } from '../../api/files/saved-statistics.ts';
+import { DEFLATED_STATISTICS_PATH, inflateStatistics, STATISTICS_PATH } from '../../api/files/saved-statistics.ts';
 import type { CheckPoint } from '../../postgres/checkpoint.ts';
 import { formatLsn, readLsn } from '../../postgres/lsn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -33,6 +33,8 @@ const LAST_XID = 2 ** 32 - 1;
 export interface BasebackupOptions {
   readonly timelineId?: string;
   readonly isWhole?: boolean;
+  /** If true, the statistics file stays deflated. */
+  readonly takesDeflated?: boolean | undefined;
   /** The result of `storedForks` at the basebackup's LSN, if the caller has it. */
   readonly forks?: readonly BasebackupRelation[];
 }
@@ -45,12 +47,9 @@ export class BasebackupError extends Error {
  * Builds the basebackup at `lsn`, which must be visible and the end of a record (see `resolveLsn`). Throws
  * BasebackupError if no record ends there, or if the control file or checkpoint state is missing.
  */
-export function takeBasebackup(
-  timeline: IndexedTimeline,
-  lsn: Lsn,
-  { timelineId, isWhole = true, forks }: BasebackupOptions = {},
-): Basebackup {
+export function takeBasebackup(timeline: IndexedTimeline, lsn: Lsn, options: BasebackupOptions = {}): Basebackup {
   const { reader } = timeline;
+  const { timelineId, isWhole = true } = options;
   const position = resolveLsn(timeline, lsn);
   if (position.endLsn !== lsn) {
     throw new BasebackupError(
@@ -65,7 +64,7 @@ export function takeBasebackup(
   const version = toPgVersion(reader.pgVersion);
   const { unseenXid: _, ...state } = decodeCheckpointState(stateBytes);
   const started = isWhole ? undefined : startupSegments(state.checkPoint, version);
-  const { files, ...rest } = filesAt(reader, lsn, started, forks);
+  const { files, ...rest } = filesAt(reader, lsn, started, options);
   return {
     ...state,
     checkPoint: withNewestCommitTimestamp(state),
@@ -87,7 +86,7 @@ export function filesAt(
   reader: Pick<TimelineReader, 'pgVersion' | 'getImage' | 'scan'>,
   lsn: Lsn,
   wanted?: ReadonlySet<string>,
-  forks: readonly BasebackupRelation[] = storedForks(reader, lsn),
+  { forks = storedForks(reader, lsn), takesDeflated = false }: BasebackupOptions = {},
 ): Pick<Basebackup, 'databases' | 'files' | 'absentFiles' | 'relations'> {
   const version = toPgVersion(reader.pgVersion);
   const maps = reader.scan(prefixRange(KEY_KIND.database), lsn);
@@ -98,7 +97,7 @@ export function filesAt(
       { path: 'PG_VERSION', bytes: versionFile(version) },
       ...maps.flatMap(([{ spc, db }, map]) => databaseFiles(spc, db, map, version)),
       ...slrus.files,
-      ...statisticsFile(reader, lsn),
+      ...statisticsFile(reader, lsn, takesDeflated),
       ...reader.scan(prefixRange(KEY_KIND.twoPhase), lsn).map(([key, bytes]) => ({
         path: `pg_twophase/${twoPhaseFileName(version, key.db, key.rel)}`,
         bytes,
@@ -136,9 +135,11 @@ function databaseFiles(spc: number, db: number, map: Buffer, version: PgVersion)
  * Returns the statistics file of the last clean shutdown. Unlike Postgres, Strata also uses it after a crash, because
  * stale statistics are better than none.
  */
-function statisticsFile(reader: Pick<TimelineReader, 'getImage'>, lsn: Lsn): BasebackupFile[] {
+function statisticsFile(reader: Pick<TimelineReader, 'getImage'>, lsn: Lsn, takesDeflated: boolean): BasebackupFile[] {
   const deflated = reader.getImage(STATISTICS_KEY, lsn);
-  return deflated === undefined ? [] : [{ path: STATISTICS_PATH, bytes: inflateStatistics(deflated) }];
+  if (deflated === undefined) return [];
+  if (takesDeflated) return [{ path: DEFLATED_STATISTICS_PATH, bytes: deflated }];
+  return [{ path: STATISTICS_PATH, bytes: inflateStatistics(deflated) }];
 }
 
 function slruFiles(
@@ -184,7 +185,8 @@ export function storedForks(reader: Pick<TimelineReader, 'scan'>, lsn: Lsn): Bas
   }));
 }
 
-function withEmptyUnlogged(found: readonly BasebackupRelation[]): BasebackupRelation[] {
+function withEmptyUnlogged(found: readonly BasebackupRelation[]): readonly BasebackupRelation[] {
+  if (!found.some(({ fork }) => fork === FORK_INIT)) return found;
   // For an unlogged relation, replace the other forks with a main fork that is copied from the init fork. Keys are
   // sorted, so the relation's other forks come directly before its init fork.
   const relations: BasebackupRelation[] = [];

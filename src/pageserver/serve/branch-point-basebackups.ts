@@ -11,9 +11,15 @@ import { takeBasebackup } from './basebackup.ts';
 import { ForkLists } from './fork-lists.ts';
 
 const ENTRIES_MAX = 8;
-const ENTRY_BYTES_MAX = 1024 * 1024;
+const ENTRY_BYTES_MAX = 4 * 1024 * 1024;
 
 type Encoded = ReturnType<typeof encodeBasebackup>;
+
+export interface BasebackupRequest {
+  readonly isWhole: boolean;
+  /** True for a compute's start. Only those basebackups are cached. */
+  readonly takesDeflated?: boolean;
+}
 
 interface Entry {
   /**
@@ -31,15 +37,16 @@ export class BranchPointBasebackups {
   readonly #forkLists = new ForkLists();
 
   /** Returns the encoded basebackup of any timeline at `lsn`. The caller must not change it. */
-  async take(timeline: Timeline, lsn: Lsn, { isWhole }: { readonly isWhole: boolean }): Promise<Encoded> {
+  async take(timeline: Timeline, lsn: Lsn, { isWhole, takesDeflated }: BasebackupRequest): Promise<Encoded> {
     const { ancestor, timelineId } = timeline;
     const build = async (): Promise<Encoded> => {
       // A whole basebackup is for an export or a check of the stored data, which must not depend on a cache.
       const listed = isWhole === false ? { forks: await this.#forkLists.at(timeline, lsn) } : {};
-      const options = { timelineId, isWhole, ...listed };
+      const options = { timelineId, isWhole, takesDeflated, ...listed };
       return encodeBasebackup(await whenCached(() => takeBasebackup(new Indexed(timeline), lsn, options)));
     };
-    if (isWhole !== false || ancestor === undefined || lsn !== timeline.index.ancestor?.lsn) return build();
+    if (isWhole !== false || takesDeflated !== true || ancestor === undefined || lsn !== timeline.index.ancestor?.lsn)
+      return build();
     timeline.assertReadable(lsn);
     const found = this.#entries.find((entry) => entry.lsn === lsn && entry.ancestor.deref() === ancestor);
     const entry = found ?? { ancestor: new WeakRef(ancestor), lsn, encoded: await build() };

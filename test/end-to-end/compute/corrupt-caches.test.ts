@@ -11,9 +11,10 @@ import { crc32 } from 'node:zlib';
 import { CACHE_FILE, readCacheMark } from '../../../src/compute/pgdata/cache.ts';
 import { controlFileOf } from '../../../src/compute/pgdata/data-directory.ts';
 import { readPageMap } from '../../../src/compute/pgdata/page-map.ts';
-import { readUncheckedFiles, SIZES_FILE } from '../../../src/compute/pgdata/relation-sizes.ts';
+import { SIZES_FILE, UncheckedFiles } from '../../../src/compute/pgdata/relation-sizes.ts';
 import { decodeControlFile } from '../../../src/postgres/control-file.ts';
 import { BLOCK_SIZE } from '../../../src/postgres/page-size.ts';
+import { parseRelationPath, relationFileName } from '../../../src/postgres/relation.ts';
 import { baseDirectoryOf } from './base-directories.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
@@ -168,9 +169,9 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
     }
     const instance = await suspend();
     await platform.psql('SELECT 1');
-    const unchecked = readUncheckedFiles(instance);
+    const unchecked = new UncheckedFiles(instance);
     for (const path of paths) {
-      assert(unchecked.has(path), `the wake has not visited ${path}`);
+      assert(unchecked.has(parseRelationPath(path)!), `the wake has not visited ${path}`);
       rmSync(join(instance, 'data', path));
     }
     assert.equal(await platform.psql('SELECT sum(n) FROM queried', uriOf('original')), '500500');
@@ -193,7 +194,9 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
       const instance = await suspend();
       const manifest = join(instance, 'manifest.json');
       const { files } = JSON.parse(readFileSync(manifest, 'utf8')) as { files: Record<string, string> };
-      for (const [path, { sizeBytes }] of readUncheckedFiles(instance)) files[`data/${path}`] = String(sizeBytes);
+      new UncheckedFiles(instance).forEach((file) => {
+        files[`data/base/${file.db}/${relationFileName(file)}`] = String(file.sizeBytes);
+      });
       rmSync(join(instance, SIZES_FILE));
       writeFileSync(manifest, JSON.stringify({ version: 1, files }));
       const mark = { ...readCacheMark(cacheDir), manifestCrc: crc32(readFileSync(manifest)) };

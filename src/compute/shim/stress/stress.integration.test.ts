@@ -18,6 +18,7 @@ import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import type { PageRange } from '../../../api/pages.ts';
+import type { Forks } from '../../../postgres/relation.ts';
 import { BLOCK_SIZE } from '../../../postgres/page-size.ts';
 import {
   allocatedBaseBytes,
@@ -108,8 +109,8 @@ interface TestBase {
    * The lists of relation forks from which a test compute's page map is built. Use `unchanged` for a compute that
    * starts at the LSN of the base (the shared page cache). Use `changed` for a compute that starts at a later LSN.
    */
-  readonly unchanged: readonly RelationFork[];
-  readonly changed: readonly RelationFork[];
+  readonly unchanged: Forks<RelationFork>;
+  readonly changed: Forks<RelationFork>;
 }
 
 /**
@@ -124,7 +125,7 @@ function createBase(blocks: number): TestBase {
     { ...RELATION, blocks: blocks - 10 },
   ];
   const description = createBaseFiles(directory, { projectId: 'project', point }, forks);
-  const share = (changed: readonly number[]): RelationFork[] => {
+  const share = (changed: readonly number[]): Forks<RelationFork> => {
     const words = changed.flatMap((block) => [...Object.values(RELATION), block, block + 1]);
     return shareForks(directory, description, [{ ...RELATION, blocks }], Uint32Array.from(words));
   };
@@ -134,7 +135,7 @@ function createBase(blocks: number): TestBase {
 
 let readerCount = 0;
 
-function createReader(baseDir: string, relations: readonly RelationFork[], port: number, extra = {}) {
+function createReader(baseDir: string, relations: Forks<RelationFork>, port: number, extra = {}) {
   const dataDir = join(root, `reader-${readerCount++}`);
   const pageMap = `${dataDir}.map`;
   const baseId = basename(baseDir);
@@ -148,7 +149,7 @@ function createReader(baseDir: string, relations: readonly RelationFork[], port:
  * Reads the test's relation file through the shim in a child process, which stands in for a separate compute. `output`
  * resolves to the bytes that were read.
  */
-function startReader(base: TestBase, relations: readonly RelationFork[], port: number, extra = {}) {
+function startReader(base: TestBase, relations: Forks<RelationFork>, port: number, extra = {}) {
   const { dataDir, pageMap, env } = createReader(base.directory, relations, port, extra);
   // dd's block size is not a multiple of the page size, so that reads begin and end in the middle of pages.
   const child = spawn('dd', [`if=${PATH}`, 'bs=50000'], { cwd: dataDir, env, stdio: ['ignore', 'pipe', 'ignore'] });

@@ -7,7 +7,7 @@ import { formatLsn, segmentStart } from '../../../postgres/lsn.ts';
 import type { Lsn } from '../../../postgres/lsn.ts';
 import { decodeCheckpointState } from '../../ingest/checkpoint-state.ts';
 import { chooseBase } from '../base-choice.ts';
-import { BranchPointBasebackups } from '../branch-point-basebackups.ts';
+import { type BasebackupRequest, BranchPointBasebackups } from '../branch-point-basebackups.ts';
 import { ChangedRanges } from '../changed-ranges.ts';
 import { Indexed } from '../../timeline/indexed-timeline.ts';
 import { CHECKPOINT_STATE_KEY } from '../../key.ts';
@@ -43,7 +43,7 @@ export function readMethods({ timelines, log, repairing }: MethodContext) {
     },
 
     async basebackup(
-      params: TimelineParams & { lsn?: Lsn; timeoutMs: number; isWhole: boolean },
+      params: TimelineParams & BasebackupRequest & { lsn?: Lsn; timeoutMs: number },
       { signal }: RpcContext,
     ): Promise<RpcReply> {
       const timeline = timelines.get(params.timelineId);
