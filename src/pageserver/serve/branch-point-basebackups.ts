@@ -43,7 +43,7 @@ export class BranchPointBasebackups {
       // A whole basebackup is for an export or a check of the stored data, which must not depend on a cache.
       const listed = isWhole === false ? { forks: await this.#forkLists.at(timeline, lsn) } : {};
       const options = { timelineId, isWhole, takesDeflated, ...listed };
-      return encodeBasebackup(await whenCached(() => takeBasebackup(new Indexed(timeline), lsn, options)));
+      return whenCached(() => encodeBasebackup(takeBasebackup(new Indexed(timeline), lsn, options)));
     };
     if (isWhole !== false || takesDeflated !== true || ancestor === undefined || lsn !== timeline.index.ancestor?.lsn)
       return build();

@@ -1,7 +1,7 @@
 /*
- * Creates or checks relation files on first use. Creating a thousand sparse files can take longer than the start itself, and a
- * session uses few of them. With flag 1 of the page map, a relation file is therefore created at its full length when
- * its path is first used: by open, stat, rename, or a listing of its directory.
+ * Creates or checks relation files on first use. Creating a thousand sparse files can take longer than the start
+ * itself, and a session uses few of them. With flag 1 of the page map, a relation file is therefore created at its full
+ * length when its path is first used: by open, stat, rename, or a listing of its directory.
  *
  * Every use of the path goes through `files_make`, which waits while another process creates the file. No process can
  * see a partly created file. Only the postmaster lists directories without creating their files. At each start, it
