@@ -79,6 +79,8 @@ export interface Review {
   /** The temporary branches of an unfinished first copy (interrupted-copy.ts). */
   readonly copy?: { readonly originalId: string; readonly stagedId: string; readonly atMs: number } | undefined;
   readonly acceptedTexts?: AcceptedTexts | undefined;
+  /** The rule version of a refresh that may have written, and has not finished (attempted-rules.ts). */
+  readonly attemptedRules?: string | undefined;
 }
 
 export function storedReview(metadata: Metadata, id: string): Review | undefined {

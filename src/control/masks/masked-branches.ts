@@ -26,6 +26,7 @@ import { lastRetained } from '../merge/merge-base.ts';
 import { isUnsettled } from '../metadata/managed-branches.ts';
 import type { BranchRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { applyNewRules, correctsAttempt } from './attempted-rules.ts';
 import { copyInFull } from './full-copy.ts';
 import { applyChanges, rollBack } from './incremental-refresh.ts';
 import { inspect, tryCopy } from './inspection.ts';
@@ -311,20 +312,23 @@ export class MaskedBranches {
     if (branch.state === 'init') return copy();
 
     const base = { timelineId: mask.source_timeline_id!, lsn: mask.source_lsn! };
+    const hasSameRules = JSON.stringify(rules) === JSON.stringify(previousRules);
     let reason: string;
     if (options.isFull === true) reason = 'it was requested';
     else if (base.timelineId !== state.timelineId) reason = 'the source was restored, reset, upgraded or copied again';
     else if (base.lsn > state.lsn || (await lastRetained(context, base))?.point.lsn !== base.lsn) {
       reason = 'the last copied state of the source is no longer kept';
+    } else if (correctsAttempt(metadata, branch.id, rules, job.reviewedTables)) {
+      reason = 'a failed refresh may have written values that these rules hide';
     } else if (
-      JSON.stringify(rules) === JSON.stringify(previousRules) &&
+      hasSameRules &&
       !hasMovingFilter(job.reviewedTables) &&
       !(await hasTransactionEnded(storage, base, state.lsn))
     ) {
       record(job);
       return runOf('none');
     } else {
-      const outcome = await applyChanges(parts, { ...refresh, base });
+      const outcome = await (hasSameRules ? applyChanges : applyNewRules)(parts, { ...refresh, base });
       if (!('needsCopy' in outcome)) return runOf('changes', outcome);
       reason = outcome.needsCopy;
     }

@@ -33,7 +33,10 @@ export function ruleVersions(metadata: Metadata, projectId: string): RuleVersion
   );
 }
 
-/** Records that the branch has these rules from `lsn` on. Call it in the transaction that makes that state visible. */
+/**
+ * Records that the branch has these rules from `lsn` on, and returns their stored form. Call it in the transaction that
+ * makes that state visible, or earlier.
+ */
 export function recordRuleVersion(
   metadata: Metadata,
   branch: BranchRow,
@@ -41,7 +44,7 @@ export function recordRuleVersion(
   source: BranchPoint,
   rules: MaskRules,
   tables: readonly ReviewedTable[],
-): void {
+): string {
   // Release 0.13 would take the entry of a table for a removed rule.
   const hasTables = clusterVersionObstacle(metadata, NEWER_RULES_CLUSTER_VERSION) === undefined;
   const version = {
@@ -52,7 +55,7 @@ export function recordRuleVersion(
     },
   };
   const same = db.selectFrom('rule_versions').select('sequence').where('timeline_id', '=', branch.timeline_id);
-  if (metadata.has(same.where('rules', '=', version.rules))) return;
+  if (metadata.has(same.where('rules', '=', version.rules))) return version.rules;
   metadata.insert('rule_versions', version);
   // Forget the versions of removed timelines whose rows went nowhere else.
   metadata.run(
@@ -63,10 +66,15 @@ export function recordRuleVersion(
       .where('timeline_id', 'not in', db.selectFrom('row_transfers').select('from_timeline_id'))
       .where('timeline_id', 'not in', db.selectFrom('rule_versions').select('source_timeline_id')),
   );
+  return version.rules;
 }
 
 /** Names the rules of a version that may have revealed more than `rules` do. `tables` are the current ones. */
-export function correctedRules(version: RuleVersion, rules: MaskRules, tables: readonly ReviewedTable[]): string[] {
+export function correctedRules(
+  version: Pick<RuleVersion, 'rules'>,
+  rules: MaskRules,
+  tables: readonly ReviewedTable[],
+): string[] {
   const current = new Map(revealingRules(rules));
   const entries = JSON.parse(version.rules) as Entry[];
   const earlier = new Map(entries.flatMap(([name, rule]) => (name.startsWith(FILTER_OF) ? [] : [[name, rule]])));

@@ -652,3 +652,27 @@ test('a project that was imported from a cluster cannot be a reference', async (
   });
   await api.refused(409, ['may have the rows of main'], 'POST', path, body);
 });
+
+test('the rules of a failed refresh count as corrected, unless they were rejected before any write', async () => {
+  await using api = new Api();
+  const { project, id, safe, row, refresh } = await maskedTeam(api);
+  const purge = async () =>
+    (await api.ok(200, 'POST', `${safe}/masks/purge`, { preview: true })) as unknown as MaskPurge;
+  failAt(api, 'before commits');
+  await api.ok(409, 'POST', `${safe}/refresh`, { rules: rulesWith('keep') });
+  assert.deepEqual([(await refresh()).method, (await purge()).changed_rules], ['none', []]);
+  await addBranch(api, project, { name: 'before', parent_id: id });
+  api.world.masker.onStep = (step) => {
+    if (step !== 'before commits') return;
+    api.world.storage.commit(row().timeline_id, (api.world.nowMs += 1000) * 1000);
+    throw new StrataError('bad-request', 'a later table failed');
+  };
+  await api.ok(400, 'POST', `${safe}/refresh`, { rules: rulesWith('keep') });
+  await addBranch(api, project, { name: 'after', parent_id: id });
+  assert.match((await refresh()).copy_reason!, /a failed refresh may have written/);
+  assert.equal((await refresh()).method, 'none');
+  assert.deepEqual(
+    (await purge()).destroyed.map(({ name }) => name),
+    ['after'],
+  );
+});
