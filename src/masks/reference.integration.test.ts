@@ -292,6 +292,9 @@ test('a reference that shares many people with the source is rejected, but not o
     ['customers', 'name', name, 500, 1, 6, 0],
     ['kunden', 'post', address, 500, 498, 600, 0],
     ['accounts', 'name', name, 50, 1, 50, 0],
+    ['vorlagen', 'body', `'Write to ' || ${address}`, 12, 1, 12, 0],
+    ['departments', 'email', address, 12, 1, 12, 0],
+    ['notes', 'body', `'Write to ada@zqxj' || id || '.test'`, 12, 1, 12, 12],
   ] as const) {
     const source = await filled(table, column, value, 1, sourceCount);
     const taken = source.withReference(rulesOf({}), await filled(table, column, value, from, to));

@@ -192,7 +192,10 @@ test('a filter that could break a foreign key or miss its rows is rejected by na
     tables: {log: ${log}, old_log: empty, older_log: {id: keep}}
     filters: {log: id > 0}`);
     const { problems } = await copy.inspect(parseRules(document));
-    assert.match(problems.map(({ message }) => message).join(), /table public.older_log .* inherits from public.log/);
+    const isRejected = problems.some(({ message }) =>
+      /table public.older_log .* inherits from public.log/.test(message),
+    );
+    assert.equal(isRejected, log !== 'empty');
   }
   await assert.rejects(copy.fill(rules('    filters: {event: id > 0}')), /has a filter, but does not exist/);
 });

@@ -46,8 +46,7 @@ export async function withFilters(source: Client, plan: DatabasePlan, atMs: numb
     const found = plan.tables.find(({ table }) => table.tree.some((each) => keyOf(each) === keyOf(filter)));
     if (found === undefined) report('has a filter, but does not exist: correct the name, or remove the filter');
     else if (keyOf(found.table) !== keyOf(filter)) report(`is a partition: move its filter to ${nameOf(found.table)}`);
-    else if (found.isEmpty) problems.push(...(await unfilteredChildren(source, plan, found)));
-    else {
+    else if (!found.isEmpty) {
       const condition = atTime(filter.condition, atMs);
       const result = await analyzeCondition(source, found.table, condition);
       if ('problem' in result) report(`has a filter that ${result.problem}`);

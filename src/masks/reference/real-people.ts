@@ -17,6 +17,8 @@ const EMAIL = /[\w.+-]{1,64}@[\w-]{1,63}(?:\.[\w-]{1,63})*\.[a-z]{2}/i;
 const PHONE = /(?:\d\D{0,2}){7}/;
 /** Matches the tables that can also list things, as a chart of accounts does. */
 const PEOPLE_OR_THINGS = ending('account profile client');
+/** Matches the tables whose addresses are the organization's own. */
+const SENDERS = ending('template setting department mailbox inbox queue');
 
 /** Returns the columns that name several people, each with the digest of one cell for each person. */
 export function namedPeople(table: Omit<SeedTable, 'rows'>, rows: readonly Cells[], digest: Digest): NamedPeople[] {
@@ -29,8 +31,13 @@ export function namedPeople(table: Omit<SeedTable, 'rows'>, rows: readonly Cells
       ['first_name', 'last_name'].includes(kind) ||
       (kind === 'name' && hasPeople) ||
       (kind === 'username' && (hasPeople || words !== 'handle'));
-    const personIn = (value: string): string =>
-      EMAIL.exec(value)?.[0] ?? (isName || (kind === 'phone' && PHONE.test(value)) ? value.trim() : '');
+    const personIn = (value: string): string => {
+      const address = EMAIL.exec(value)?.[0];
+      if (address === undefined) return isName || (kind === 'phone' && PHONE.test(value)) ? value.trim() : '';
+      // Seeded texts name many addresses of one organization, so those count once for each domain.
+      const isInProse = kind !== 'email' && /\s/.test(value.trim()) && !/^[[{]|>$/.test(value);
+      return !hasPeople && (isInProse || SENDERS.test(tableWords)) ? address.slice(address.indexOf('@')) : address;
+    };
     const people = new Map(rows.map((row) => [personIn(row[at] ?? ''), row[at]!]));
     people.delete('');
     return people.size < SOME ? [] : { column, digests: [...people.values()].map((value) => digest(FOLDED, value)) };

@@ -7,7 +7,7 @@ import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { rejectionOf, withoutValues } from '../core/sessions.ts';
 import { type Column, nameOf, type Part, type Table } from '../plan/catalog.ts';
-import { TEXT_TYPE } from './subject.ts';
+import { TEXT_TYPES } from '../values/scalar-mask.ts';
 
 export interface Check {
   /** The check of a domain calls its column `VALUE`. */
@@ -33,6 +33,8 @@ export interface ColumnEvidence {
   readonly isReferenced: boolean;
   /** The string constants in the predicates of the indexes that use the column. */
   readonly indexedTexts: readonly string[];
+  /** True if the column is in the predicate of a unique index or an exclusion constraint. */
+  readonly limitsUniqueness: boolean;
   /** Set if the column repeats another one of its table in lower or upper case. */
   readonly twin: Twin | undefined;
   /** The sampled cells that are not NULL. Long ones are cut. */
@@ -75,7 +77,7 @@ const FACTS = `WITH RECURSIVE types (relation, name, type) AS (
       FROM pg_index JOIN pg_attribute ON attrelid = indrelid AND attnum = ANY (indkey)
     UNION ALL SELECT 'predicate', indrelid, ARRAY(SELECT attname::text FROM pg_attribute JOIN pg_depend
           ON classid = 'pg_class'::regclass AND objid = indexrelid AND refobjid = attrelid AND refobjsubid = attnum
-          WHERE attrelid = indrelid), ARRAY[pg_get_expr(indpred, indrelid)]
+          WHERE attrelid = indrelid), ARRAY[pg_get_expr(indpred, indrelid), (indisunique OR indisexclusion)::text]
       FROM pg_index WHERE indpred IS NOT NULL
     UNION ALL SELECT 'referenced', confrelid, ARRAY[attname::text], '{}'
       FROM pg_constraint JOIN pg_attribute ON attrelid = confrelid AND attnum = ANY (confkey)
@@ -129,6 +131,7 @@ export async function readEvidence(
       labels: own('enum')[0]?.detail ?? checks.map(labelsOf).find((labels) => labels !== undefined),
       isIndexed: own('index').length > 0,
       indexedTexts: own('predicate').flatMap(({ detail }) => stringsOf(detail[0]!)),
+      limitsUniqueness: !column.isUnique && own('predicate').some(({ detail }) => detail[1] === 'true'),
       twin: twinOf(written, rows, at),
       isReferenced: own('referenced').length > 0,
       distinctCount: Math.max(values.length, ...(isComplete ? [] : own('distinct').map(({ detail }) => +detail[0]!))),
@@ -139,7 +142,7 @@ export async function readEvidence(
 
 /** Applications find a row by such a copy of a name. Equal columns count only if the name of one says so. */
 function twinOf(columns: readonly Column[], rows: readonly (string | null)[][], at: number): Twin | undefined {
-  const isText = ({ baseType, isArray }: Column): boolean => TEXT_TYPE.test(baseType) && !isArray;
+  const isText = ({ baseType, isArray }: Column): boolean => TEXT_TYPES.includes(baseType) && !isArray;
   const filled = isText(columns[at]!) ? rows.filter((row) => /\p{L}/u.test(row[at] ?? '')) : [];
   if (filled.length === 0) return undefined;
   const isNamed = /lower|upper|normali[sz]ed|canonical/i.test(columns[at]!.name);

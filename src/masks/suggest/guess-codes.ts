@@ -152,18 +152,24 @@ export function guessCode(subject: Subject): Guess | undefined {
   return undefined;
 }
 
-/** Keeps the codes that have known words or that the schema quotes. Where possible, others become one of those. */
+/** Keeps the codes that have known words. Others become one of those if possible, or all rows get the default. */
 function listedCodes(subject: Subject, known: readonly string[]): Guess {
   const { column, vocabulary, checks, indexedTexts } = subject;
   const usual = defaultOf(subject);
   const quoted = [usual ?? '', ...indexedTexts, ...checks.flatMap(({ expression }) => stringsOf(expression))];
-  const listed = [...new Set([...quoted, ...known.filter((value) => vocabulary.knowsAll(value))])]
-    .filter((value) => /^[\w.:/ -]+$/.test(value))
+  const listed = [...new Set([...quoted, ...known])]
+    .filter((value) => /^[\w.:/ -]+$/.test(value) && vocabulary.knowsAll(value))
     .slice(0, LISTED_CODES_MAX)
     .sort();
   const choices = `(${[...listed, '[0-9]{1,4}'].join('|').replaceAll('.', '[.]')})`;
   const pattern = column.isArray ? `^[{](${choices},?)*[}]$` : `^${choices}$`;
-  const valid = column.isArray ? '{}' : (usual ?? mostCommon(subject, listed));
+  // An unknown default among kept codes would show which rows have it.
+  const isUsable = usual !== undefined && (listed.includes(usual) || /^\d{1,4}$/.test(usual));
+  const valid = column.isArray ? '{}' : isUsable ? usual : mostCommon(subject, listed);
+  if (valid === undefined && usual !== undefined && !isConstrained(subject)) {
+    const reason = 'unknown codes, so all rows get the default; keep those that the application defines';
+    return { rules: [constant(usual), HASH], reason, risk: 'application' };
+  }
   const others = [...(valid === undefined || isConstrained(subject) ? [] : [constant(valid)]), HASH];
   return {
     rules: [...others.map((otherwise) => keeping(subject, pattern, otherwise)[0]!), HASH],

@@ -8,6 +8,7 @@ import * as names from '../core/column-names.ts';
 import { blanks, hasPersonalName, isPersonalAttribute, isSensitiveName } from './attributes.ts';
 import { guessDocument } from './guess-documents.ts';
 import { guessForeignKey, guessUuid } from './guess-keys.ts';
+import { guessMigration } from './guess-migrations.ts';
 import { guessNumber, isStructural } from './guess-numbers.ts';
 import { guessText } from './guess-text.ts';
 import { isConstrained, KEPT_SWITCH, keptInDoubt, oneValue } from './replacements.ts';
@@ -23,9 +24,8 @@ export function guess(named: Subject): Guess {
   const words = TEXT_TYPE.test(column.baseType) ? named.words : named.words.slice(role.prefix.length);
   const subject = { ...named, words };
   const { baseType: type } = column;
-  if (role.isMigrations) {
-    return /^(logs|error)$/.test(column.name) ? { rules: blanks(subject), reason: 'errors can quote rows' } : KEPT;
-  }
+  const ofTool = role.isMigrations ? guessMigration(named) : undefined;
+  if (ofTool !== undefined) return ofTool;
   if (column.references.length > 0) return guessForeignKey(subject);
   if (labels !== undefined) return guessListed(subject, labels);
   if (TEXT_TYPE.test(type)) return guessText(subject);
@@ -60,7 +60,7 @@ function guessListed(subject: Subject, labels: readonly string[]): Guess {
       'its values may describe a person; keep it if not, or else list its type or table in reviewed_objects';
     return isSensitive ? { rules, reason: 'a sensitive attribute' } : { rules, reason, risk: 'copy' };
   }
-  if (share >= 0.5 || (!isLinked && names.CODE.test(words)))
+  if (isLinked ? share === 1 : share >= 0.5 || names.CODE.test(words))
     return { rules: [KEEP], reason: 'the schema lists its values' };
   return {
     rules: [KEEP],

@@ -34,8 +34,8 @@ export function oneValue(subject: Subject, neutral: string, otherwise: readonly 
 }
 
 /** Returns true if one value in all rows could violate a unique index, or a check of several columns. */
-export function isConstrained({ column, checks }: Subject): boolean {
-  return column.isUnique || checks.some(({ columns }) => columns.length > 1);
+export function isConstrained({ column, checks, limitsUniqueness }: Subject): boolean {
+  return column.isUnique || limitsUniqueness || checks.some(({ columns }) => columns.length > 1);
 }
 
 /** For the values that applications compare with constants, so that any mask would break them. */

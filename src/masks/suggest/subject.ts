@@ -20,7 +20,7 @@ export interface Subject extends ColumnEvidence {
 
 /**
  * No text of a guess may contain a sampled value, except for a common digit or boolean, and for a code whose words the
- * vocabulary knows, or that the schema quotes.
+ * vocabulary knows, or a default that all rows get.
  */
 export interface Guess {
   /** The first rule that fits the column is suggested. */

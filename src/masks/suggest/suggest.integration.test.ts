@@ -214,12 +214,46 @@ test('unknown states in linked tables become values that the application can rea
   assert.deepEqual(await unchanged('orders'), ['id', 'user_id', 'is_paid', 'deleted', 'level']);
   const lists = ['koscher', 'aktiv', 'pflege', 'source', 'status'].map((name) => `array_agg(DISTINCT ${name})`);
   assert.deepEqual(await copy.inCopy(`SELECT ${lists.join()}, bool_or(orders::text ~ 'zqxj') FROM orders`), [
-    [[false], [true], [3], ['api', 'web'], ['neu', 'offen'], false],
+    [[false], [true], [3], ['api', 'web'], ['neu'], false],
   ]);
   assert.deepEqual(
     decisions.filter((each) => each.endsWith('exposure')),
     ['orders.level exposure'],
   );
+});
+
+test("neither a word in the schema, a table's name nor a prefix keeps a value", async () => {
+  const { copy, fill, unchanged, decisions } = await drafted(`${USERS};
+    CREATE TABLE tickets (id int PRIMARY KEY, user_id int REFERENCES users, queue text DEFAULT 'anna',
+      status text DEFAULT 'gesund', source text CHECK (source IN ('web', 'api', 'bob')));
+    CREATE INDEX ON tickets (id) WHERE status = 'krebs';
+    INSERT INTO tickets SELECT id, id, (ARRAY['support', 'sales', 'billing', 'anna'])[id % 4 + 1],
+      (ARRAY['gesund', 'krebs'])[id % 2 + 1], 'bob' FROM users;
+    CREATE TABLE site_migrations (id int, name text, author text, comments text);
+    INSERT INTO site_migrations SELECT id, 'Hans Zqxj', 'zqxj', 'call +49 171 2345678' FROM users;
+    CREATE TABLE migrations (id int, version text, name text, author text);
+    INSERT INTO migrations SELECT id, '1.' || id, 'Hans Zqxj', 'zqxj' FROM users;
+    CREATE TABLE screenings (std_id int, std_user_id int REFERENCES users, std_confirmed bool);
+    CREATE TABLE ivf_cycles (ivf_id int, ivf_user_id int REFERENCES users, ivf_active bool);
+    CREATE TABLE devices (otp_id int, otp_user_id int REFERENCES users, otp_uuid uuid);
+    INSERT INTO screenings SELECT id, id, id = 1 FROM users; INSERT INTO ivf_cycles TABLE screenings;
+    INSERT INTO devices VALUES (1, 1, md5('1')::uuid)`);
+  await fill();
+  const text = `SELECT bool_or(tickets::text ~ 'anna|krebs'), (SELECT bool_or(std_confirmed) FROM screenings),
+    (SELECT bool_or(ivf_active) FROM ivf_cycles), (SELECT otp_uuid = md5('1')::uuid FROM devices) FROM tickets`;
+  assert.deepEqual(await copy.inCopy(text), [[false, false, false, false]]);
+  assert.deepEqual([await unchanged('site_migrations'), await unchanged('migrations')], [['id'], ['id', 'version']]);
+  assert(decisions.includes('tickets.source exposure'));
+});
+
+test('the draft satisfies partial unique indexes', async () => {
+  const { fill, unchanged, decisions } = await drafted(`${USERS};
+    CREATE TABLE carts (id int, user_id int REFERENCES users, status text DEFAULT 'neu', aktuell bool DEFAULT true);
+    CREATE UNIQUE INDEX ON carts (user_id) WHERE status = 'neu'; CREATE UNIQUE INDEX ON carts (user_id) WHERE aktuell;
+    INSERT INTO carts SELECT id, id % 10 + 1, CASE WHEN id <= 10 THEN 'neu' ELSE 'bezahlt' END, id <= 10 FROM users`);
+  await fill();
+  assert.deepEqual(await unchanged('carts'), ['id', 'user_id', 'aktuell']);
+  assert(decisions.includes('carts.aktuell exposure'));
 });
 
 test('a UUID that may be a token is masked, although it is a primary key', async () => {

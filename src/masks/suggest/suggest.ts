@@ -15,6 +15,7 @@ import { wordsOf } from '../core/column-names.ts';
 import { readEvidence, readFacts, type TableEvidence } from './evidence.ts';
 import { firstFitting } from './fit-rules.ts';
 import { guess } from './guess.ts';
+import { recordsSteps } from './guess-migrations.ts';
 import { alignJoined, type Drafted, joinedTables, keepFittingKeys, SKETCH_SIZE, sketchOf } from './joins.ts';
 import { fitPartitions } from './partition-keys.ts';
 import { NULL, NUMBER_TYPE, SHIFT, type Subject, TIME_TYPE } from './subject.ts';
@@ -62,7 +63,8 @@ async function suggestDatabase(source: Client, database: string, hasReference: b
     const rowCountMax = performance.now() < deadline ? wide : TABLE_ROWS_MIN;
     const evidence = await readEvidence(source, table, facts.get(table.oid) ?? [], rowCountMax);
     if (hasContacts(evidence.columns)) people.add(table.oid);
-    const role = { ...roles.get(table.oid)!, isOfPeople: people.has(table.oid) };
+    const isMigrations = roles.get(table.oid)!.isMigrations && recordsSteps(evidence.columns, vocabulary);
+    const role = { ...roles.get(table.oid)!, isMigrations, isOfPeople: people.has(table.oid) };
     const draft = async (isLinked: boolean): Promise<Drafted[]> => {
       const shared = { role, isLinked, rowCount: evidence.rowCount, vocabulary, hasReference };
       const drafted: Drafted[] = [];
@@ -108,6 +110,8 @@ async function draftColumn(source: Client, { table, isComplete }: TableEvidence,
     [reason, risk] = ['no mask fits its type and constraints; choose a constant, SQL or keep', 'copy'];
   } else if (rule.kind === 'keep' && guessed.rules[0]!.kind === 'cases' && !column.isUnique) {
     [reason, risk] = [`${reason}; later values of any form are kept too`, 'exposure'];
+  } else if (subject.limitsUniqueness && ['null', 'constant'].includes(rule.kind) && subject.cells.length > 0) {
+    [reason, risk] = ['one value in all rows may violate a partial unique index; use SQL if it does', 'copy'];
   } else if (!guessed.rules.includes(rule) && checks.length > 0 && values.length > 0) {
     [reason, risk] = [
       'the usual mask would violate a check; use SQL if the application needs other values',

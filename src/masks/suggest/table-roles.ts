@@ -55,8 +55,16 @@ export function roleOf(table: Table, tables: ReadonlyMap<number, Table>): TableR
   ];
   const first = /^[a-z]{1,4}_/.exec(columnWords[0] ?? '')?.[0] ?? '';
   const isShared = columnWords.length > 1 && columnWords.every((each) => each.startsWith(first));
-  const isTelling = [names.SENSITIVE, names.PERSONAL_NUMBER, names.PERSONAL_DATE, names.POSITION, names.BODILY];
-  const prefix = isShared && !isTelling.some((pattern) => pattern.test(first)) ? first : '';
+  const isTelling = [
+    names.SENSITIVE,
+    names.PERSONAL_NUMBER,
+    names.PERSONAL_DATE,
+    names.POSITION,
+    names.BODILY,
+    names.SECRET,
+  ];
+  const prefix =
+    isShared && abbreviates(first, words) && !isTelling.some((pattern) => pattern.test(first)) ? first : '';
   const unknown = columnWords.filter((each) => !each.slice(prefix.length).split('_').some(isSoftwareName));
   // An installation can give all tables a short prefix.
   const unprefixed = words.replace(/^(?!user|lead)([a-z]{1,4}_|pg)(?=migrations?$)/, '');
@@ -69,6 +77,13 @@ export function roleOf(table: Table, tables: ReadonlyMap<number, Table>): TableR
     isSensitive: names.SENSITIVE_TABLE.test(words) || parents.some((each) => /(^|_)patients?(_id)?$/.test(each)),
     isStandalone: parents.length === 0 && !columnWords.some((each) => names.ACTOR.test(each.replace(/_?name$/, ''))),
   };
+}
+
+/** Returns true if the table's name has the prefix's letters in order. An unknown whole word is no abbreviation. */
+function abbreviates(prefix: string, tableWords: string): boolean {
+  const letters = prefix.slice(0, -1);
+  if (tableWords.split('_').includes(letters)) return isSoftwareName(letters);
+  return new RegExp(`(^|_)${letters.split('').join('.*')}`).test(tableWords);
 }
 
 /** Returns true if the rows have their own e-mail addresses or telephone numbers, under whatever name. */
