@@ -97,6 +97,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   cluster: ['.', 'host', 'roles', 'kubernetes', 'tools', 'backups', 'agents', 'pageservers', 'safekeepers', 'link'],
   compute: [
     '.',
+    'tuning',
     'relay',
     'wal',
     'timeline-credentials.ts',

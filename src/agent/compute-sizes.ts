@@ -25,11 +25,18 @@ export class LocalComputeSizes implements ComputeSizes {
     return this.#groups.refusal;
   }
 
-  async resize(endpointId: string, sizeCu: number | undefined, reason?: string, greatestCu?: number): Promise<void> {
+  async resize(
+    endpointId: string,
+    sizeCu: number | undefined,
+    reason?: string,
+    greatestCu?: number,
+    leastCu?: number,
+  ): Promise<void> {
     const compute = this.#computes.get(endpointId);
     if (compute?.processId === undefined || compute.isStopping) return;
-    if (!(await this.#groups.hold(endpointId, compute.processId, sizeCu, greatestCu))) return;
-    if (reason !== undefined) await this.#log(endpointId, `size ${sizeCu} CU: ${reason}`);
+    const isHeld = await this.#groups.hold(endpointId, compute.processId, compute.buffersBytes, sizeCu, greatestCu);
+    await compute.resize(leastCu, greatestCu);
+    if (isHeld && reason !== undefined) await this.#log(endpointId, `size ${sizeCu} CU: ${reason}`);
   }
 
   /**

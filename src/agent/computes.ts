@@ -14,7 +14,7 @@ import type {
   SqlAnswerer,
   StartedCompute,
 } from '../api/control.ts';
-import type { PgSettings } from '../api/settings/endpoint-settings.ts';
+import type { PgSettings, TunedSetting } from '../api/settings/endpoint-settings.ts';
 import type { ConfinementStatus } from '../api/settings/confinement.ts';
 import type { HostMemory } from '../api/settings/host-resources.ts';
 import type { WriteRefusal } from '../api/settings/quotas.ts';
@@ -41,9 +41,11 @@ import { certificateOfCompute } from '../compute/placeholder-certificate.ts';
 import { baseGroupOf } from '../compute/sharing.ts';
 import { sealWal } from '../compute/wal/seal.ts';
 import type { TimelineCredentials } from '../compute/timeline-credentials.ts';
+import type { Tuning } from '../compute/tuning/tuning.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import { Lenders } from './lenders.ts';
 import { replicaLagBytes } from './replica-lag.ts';
+import { BufferBudget } from './resources/buffer-budget.ts';
 import { MemoryGuard } from './resources/memory-guard.ts';
 import { MemoryMeter } from './resources/memory-meter.ts';
 import { adjustQueryPriority, isCrowded } from './resources/query-priority.ts';
@@ -79,6 +81,8 @@ export interface LocalComputesOptions {
   readonly domains: readonly string[];
   /** The memory limit for all computes together. Undefined means the default for this host. */
   readonly memoryLimitBytes?: number | undefined;
+  /** The disk budget for the caches of all computes. Undefined means the default. */
+  readonly diskLimitBytes?: number | undefined;
   /**
    * Connects to the storage services that hold a compute's project. Present only in a multi-host cluster, where
    * projects use different storage nodes.
@@ -135,6 +139,7 @@ export class LocalComputes implements ComputeLifecycle {
   readonly #sealer: WalSealer;
   readonly #lenders: Lenders;
   readonly #memory: MemoryMeter;
+  readonly #buffers: BufferBudget;
   readonly #guard: MemoryGuard;
   readonly #limitsWal: () => boolean;
   readonly #evicted = new WeakSet<AnyCompute>();
@@ -167,6 +172,12 @@ export class LocalComputes implements ComputeLifecycle {
     });
     const present = (): AnyCompute[] => [...this.#computes.values(), ...this.#ending.keys()];
     this.#memory = new MemoryMeter(present, options.memoryLimitBytes, this.#closing.signal);
+    this.#buffers = new BufferBudget({
+      meter: this.#memory,
+      environment,
+      computesDir: options.directory.computesDir,
+      diskLimitBytes: options.diskLimitBytes,
+    });
     this.#guard = new MemoryGuard(environment.isInPod === true, log, this.#closing.signal);
     // A compute with a cgroup is left out, because the cgroup's weight decides its share of the CPUs.
     const withoutCgroup = (): AnyCompute[] => present().filter(({ spec }) => !options.groups.has(spec.endpointId));
@@ -197,7 +208,9 @@ export class LocalComputes implements ComputeLifecycle {
     const isSealedHere = !spec.isPointInTime && clusterStorage === undefined;
     const group = baseGroupOf(spec, environment);
     const releaseBases = group && this.bases.hold(group);
+    const tuning = this.#buffers.open(spec);
     const leave = (): void => {
+      this.#buffers.release(tuning);
       releaseBases?.();
       access.release();
       storage?.release();
@@ -207,7 +220,7 @@ export class LocalComputes implements ComputeLifecycle {
     if (isSealedHere) await this.#sealer.enter(spec.timelineId, role);
     try {
       storage = await clusterStorage?.open(spec);
-      return await this.#launch(spec, { access, safekeepers: (storage ?? environment).safekeepers }, leave);
+      return await this.#launch(tuning, { access, safekeepers: (storage ?? environment).safekeepers }, leave);
     } catch (error) {
       leave();
       throw error;
@@ -216,11 +229,12 @@ export class LocalComputes implements ComputeLifecycle {
 
   /** Starts a compute. If the start succeeds, `exited` is called when the compute later exits. */
   async #launch(
-    spec: ComputeSpec,
+    tuning: Tuning,
     own: Pick<ComputeEnvironment, 'access' | 'safekeepers'>,
     exited: () => void,
   ): Promise<StartedCompute> {
     const { directory, environment, installations, ownWal, groups, log } = this.#options;
+    const { spec } = tuning;
     if (spec.readOnly === undefined) await ownWal.flushFinalWal(spec.timelineId);
     const cacheDir = join(directory.computesDir, spec.endpointId);
     const socketDir = join(directory.runDir, spec.endpointId);
@@ -244,6 +258,7 @@ export class LocalComputes implements ComputeLifecycle {
       lenderDirs: environment.isForTests || !baseGroupOf(spec, environment) ? [] : this.#lenders.directoriesFor(spec),
       logFile: join(directory.logsDir, `${spec.endpointId}.log`),
       cgroup: await groups.prepare(spec.endpointId, spec.greatestCu),
+      tuning,
       certificate,
       environment: {
         ...environment,
@@ -381,6 +396,10 @@ export class LocalComputes implements ComputeLifecycle {
 
   async configure(endpointId: string, settings: PgSettings): Promise<boolean> {
     return (await this.#computes.get(endpointId)?.configure(settings)) ?? false;
+  }
+
+  async tunedSettings(endpointId: string): Promise<readonly TunedSetting[] | undefined> {
+    return this.#computes.get(endpointId)?.tunedSettings();
   }
 
   /** The running computes, by endpoint ID. */

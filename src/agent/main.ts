@@ -21,8 +21,6 @@ import { LocalComputeShards } from './shards/compute-shards.ts';
 export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal' | 'groups' | 'admit'> {
   /** The directory for files that must survive a restart. */
   readonly dataDirectory: string;
-  /** The disk limit for all compute caches together. Undefined means the default for this host. */
-  readonly diskLimitBytes?: number | undefined;
   readonly isInPod?: boolean;
 }
 

@@ -20,7 +20,7 @@ import type {
 } from './control.ts';
 import type { ComputeMasker } from './masker/masker.ts';
 import type { ImportedGrant } from './v2/imports.ts';
-import type { PgSettings } from './settings/endpoint-settings.ts';
+import type { PgSettings, TunedSetting } from './settings/endpoint-settings.ts';
 import type { Extension } from './settings/extensions.ts';
 import type { PlatformConfinement } from './settings/confinement.ts';
 import type { HostCaches, HostMemory, StoppedBranch } from './settings/host-resources.ts';
@@ -77,6 +77,8 @@ export interface ComputeLifecycle {
   kill(endpointId: string, forget: boolean): Promise<void>;
   /** Changes a running compute's settings. Resolves to whether any of them needs a restart. */
   configure(endpointId: string, settings: PgSettings): Promise<boolean>;
+  /** Returns the memory settings of a running compute. Undefined if it is not running, or its agent is older. */
+  tunedSettings(endpointId: string): Promise<readonly TunedSetting[] | undefined>;
   /** Makes a running compute send all its committed WAL to the safekeepers now, so that replicas receive it. */
   sendWal(endpointId: string): Promise<void>;
   activity(endpointId: string): Promise<ActivitySample>;

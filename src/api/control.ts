@@ -340,6 +340,13 @@ export interface ComputeSpec {
    * size has fails.
    */
   readonly greatestCu?: number;
+  /** The smallest size that the endpoint's compute may have. */
+  readonly leastCu?: number;
+  /**
+   * Present if the shared buffers and the number of worker processes follow the compute (compute/tuning/). Absent for
+   * an internal branch, which must not take the budget of endpoints, and before cluster version 16.
+   */
+  readonly isTuned?: true;
   /**
    * Whether the branch is production (control/core/production.ts). A control plane of an earlier release omits it, and
    * the compute then counts as production.

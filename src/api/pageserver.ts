@@ -144,6 +144,12 @@ export interface LsnLease {
   readonly durationMs: number;
 }
 
+/** The size of all relations of a timeline at an LSN. */
+export interface DataSize {
+  readonly bytes: number;
+  readonly lsn: Lsn;
+}
+
 export interface TimelineSizes {
   readonly timelineId: string;
   /** The size of all relations, as Postgres would count it. */
@@ -591,6 +597,11 @@ export class PageserverClient {
    */
   async collectGarbage(tenantId: string): Promise<void> {
     await this.#rpc.call('collectGarbage', { tenantId }, { timeoutMs: COLLECT_TIMEOUT_MS });
+  }
+
+  /** Returns the size of the timeline's data at its last ingested LSN. Needs cluster version 16. */
+  async dataSize(timelineId: string): Promise<DataSize> {
+    return (await this.#rpc.call('dataSize', { timelineId })).result as DataSize;
   }
 
   /** Returns the storage sizes of the given timelines. Timelines that this pageserver does not have are omitted. */

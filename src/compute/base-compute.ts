@@ -6,8 +6,9 @@
 import { join } from 'node:path';
 import type { Client } from 'pg';
 import { type ActivitySample, type ClusterCatalog, type ComputeSpec, HUNG_REASON } from '../api/control.ts';
-import type { PgSettings } from '../api/settings/endpoint-settings.ts';
+import type { PgSettings, TunedSetting } from '../api/settings/endpoint-settings.ts';
 import type { RoleLogin, TlsClients } from '../api/wake.ts';
+import { within } from '../base/time-limit.ts';
 import type { Certificate } from '../base/trust/certificate.ts';
 import { AdminSessions } from './admin/admin-sessions.ts';
 import type { BaseUse } from './pgdata/bases.ts';
@@ -25,6 +26,7 @@ import { reloadSettings } from './process/reloaded-settings.ts';
 import { WriteLimits } from './process/write-limit.ts';
 import type { PostgresStatistics } from './admin/statistics.ts';
 import { Warming, warmPagesOf } from './pgdata/warm-pages.ts';
+import { measureData } from './data-size.ts';
 import { adminPasswordOf, type ComputeOptions, SOCKET_NAME } from './compute-options.ts';
 
 /** A Postgres that accepts connections. */
@@ -44,6 +46,8 @@ interface ComputeTraits {
   readonly prewarms: boolean;
 }
 
+const RELOAD_WAIT_MS = 3_000;
+
 export abstract class BaseCompute {
   /** Resolves when the compute has exited: to undefined if it was asked to stop, and otherwise to the reason. */
   readonly exited: Promise<string | undefined>;
@@ -55,8 +59,6 @@ export abstract class BaseCompute {
    * sharded.
    */
   readonly fence: ShardFence | undefined;
-  /** The current value of `spec.isProduction`, which can change while the compute runs. */
-  isProduction: boolean;
   protected readonly options: ComputeOptions;
   protected readonly instanceDir: string;
   protected readonly postgres: PostgresProcess;
@@ -66,6 +68,8 @@ export abstract class BaseCompute {
   readonly #base: BaseUse | undefined;
   readonly #warming: Warming | undefined;
   readonly #closing = new AbortController();
+  /** The settings that users have given the endpoint. */
+  #ownSettings: PgSettings;
   #nodes: string | undefined;
   #hasPlaceholder = true;
   #isStopping = false;
@@ -74,7 +78,7 @@ export abstract class BaseCompute {
 
   protected constructor(options: ComputeOptions, running: RunningPostgres, { kind, prewarms }: ComputeTraits) {
     this.options = options;
-    this.isProduction = options.spec.isProduction !== false;
+    this.#ownSettings = options.spec.pgSettings ?? {};
     this.instanceDir = running.instanceDir;
     this.postgres = running.postgres;
     this.sessions = new AdminSessions({ socketDir: options.socketDir, password: adminPasswordOf(options) });
@@ -115,6 +119,19 @@ export abstract class BaseCompute {
 
   get spec(): ComputeSpec {
     return this.options.spec;
+  }
+
+  /** The current value of `spec.isProduction`, which can change while the compute runs. */
+  get isProduction(): boolean {
+    return this.options.tuning.isProduction;
+  }
+
+  set isProduction(isProduction: boolean) {
+    this.options.tuning.isProduction = isProduction;
+  }
+
+  get buffersBytes(): number {
+    return this.options.tuning.buffersBytes;
   }
 
   get timelineId(): string {
@@ -254,12 +271,26 @@ export abstract class BaseCompute {
   }
 
   /** Writes and reloads the settings. Resolves to whether any of them needs a restart. */
-  configure(pgSettings: PgSettings): Promise<boolean> {
-    this.writeSettings(pgSettings);
-    return reloadSettings(
+  async configure(pgSettings: PgSettings): Promise<boolean> {
+    this.#ownSettings = pgSettings;
+    this.writeSettings();
+    const isPending = await reloadSettings(
       () => this.postgres.reload(),
       () => this.sessions.open(),
     );
+    return isPending || this.options.tuning.needsRestart(pgSettings);
+  }
+
+  /** Applies the settings that follow the size limits and need no restart. Never rejects. */
+  async resize(leastCu: number | undefined, greatestCu: number | undefined): Promise<void> {
+    if (!this.options.tuning.resize(leastCu, greatestCu)) return;
+    await within(RELOAD_WAIT_MS, this.configure(this.#ownSettings)).catch((error: unknown) =>
+      this.options.log.warn({ err: error }, 'could not confirm that Postgres has the settings of its new size'),
+    );
+  }
+
+  async tunedSettings(): Promise<TunedSetting[]> {
+    return this.options.tuning.describe(this.#ownSettings, (await measureData(this.options))?.bytes);
   }
 
   /** Shuts the compute down cleanly. Each subclass's `shutDown` documents the two timeouts. */
@@ -294,7 +325,12 @@ export abstract class BaseCompute {
     return this.#closing.signal;
   }
 
-  protected abstract writeSettings(pgSettings: PgSettings): void;
+  /** The endpoint's settings, together with those that Strata derives. */
+  protected get pgSettings(): PgSettings {
+    return this.options.tuning.apply(this.#ownSettings);
+  }
+
+  protected abstract writeSettings(): void;
 
   /** Calls `stopBackgroundWork`, stops Postgres, and calls `close`. */
   protected abstract shutDown(timeoutMs?: number, stallMs?: number): Promise<void>;

@@ -28,6 +28,7 @@ import { questionSocket } from './admin/platform-requests.ts';
 import type { StorageRelay } from './relay/storage-relay.ts';
 import type { ShimLibrary } from './shim/library.ts';
 import type { TimelineAccess } from './timeline-credentials.ts';
+import type { Tuning } from './tuning/tuning.ts';
 
 export interface ComputeEnvironment {
   readonly installation: PostgresInstallation;
@@ -97,6 +98,7 @@ export interface ComputeOptions {
   readonly lenderDirs?: readonly string[];
   readonly logFile: string;
   readonly cgroup: ComputeGroup;
+  readonly tuning: Tuning;
   /** The certificate that Postgres presents to TLS clients. */
   readonly certificate: Promise<Certificate>;
   readonly environment: ComputeEnvironment;

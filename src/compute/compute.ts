@@ -26,6 +26,7 @@ import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import { type Client, DatabaseError } from 'pg';
 import type { StartBasebackup } from '../api/basebackup.ts';
 import type { AdoptionReport, CatalogChange, CatalogSpec, ClusterCatalog, RoleSpec } from '../api/control.ts';
+import type { DataSize } from '../api/pageserver.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import { STATEMENT_STATISTICS } from '../api/settings/preload-libraries.ts';
 import type { TimelineIdentity } from '../api/safekeeper.ts';
@@ -68,6 +69,7 @@ import {
 import { hasXidEpoch, withXidEpoch } from './pgdata/xid-epoch.ts';
 import { reattachBase, writeSharedInstance } from './sharing.ts';
 import { countStart, Stopwatch } from './start-metrics.ts';
+import { dataBytesAt, dataSizeOf, measureData, refreshDataSize } from './data-size.ts';
 import { EarlierWal, removeEarlierWal } from './wal/earlier-wal.ts';
 import type { LeaseFile } from './wal/lease-files.ts';
 import { LsnLease } from './pgdata/lsn-lease.ts';
@@ -91,6 +93,8 @@ import { sourceSteps } from './source-state.ts';
 const ELECTION_TIMEOUT_MS = 60_000;
 const HEAD_STALL_MS = 30_000;
 const SUSPEND_TIMEOUT_MS = 60_000;
+/** A shutdown gets more time with more buffers, because its checkpoint may have to write all of them. */
+const CHECKPOINT_BYTES_PER_MS = 200 * 1024;
 /**
  * At a suspend, the page cache is deleted instead of kept if it is larger than its size limit times this factor. That
  * is the only way to free the space of unlogged tables, which the shim never evicts.
@@ -115,6 +119,7 @@ export class Compute extends BaseCompute {
   readonly #startLsn: Lsn;
   readonly #earlierWal: EarlierWal | undefined;
   readonly #startedAtMs: number;
+  readonly #dataSize: DataSize | undefined;
   #adoption: AdoptionReport | undefined;
   #startCatalog: ClusterCatalog | undefined;
   /**
@@ -127,11 +132,7 @@ export class Compute extends BaseCompute {
    * has begun.
    */
   #lastWal: Promise<boolean> | undefined;
-  /**
-   * `#pgSettings` holds the endpoint's Postgres settings. `#naptime` is a temporary override of `autovacuum_naptime`,
-   * set while autovacuum catches up before a suspend.
-   */
-  #pgSettings: PgSettings;
+  /** A temporary override of `autovacuum_naptime`, set while autovacuum catches up before a suspend. */
   #naptime: string | undefined;
   /** True once a suspend has marked the compute's directory as the kept cache. */
   #hasKeptCache = false;
@@ -144,14 +145,14 @@ export class Compute extends BaseCompute {
     this.#earlierWal = parts.earlierWal;
     this.disabledSubscriptions = parts.disabledSubscriptions;
     this.#startedAtMs = parts.startedAtMs;
-    this.#pgSettings = options.spec.pgSettings ?? {};
+    this.#dataSize = parts.dataSize;
     this.maintenance = new Maintenance({
       sessions: this.sessions,
       pgVersion: options.environment.installation.pgVersion,
       instanceDir: this.instanceDir,
       setNaptime: (naptime) => {
         this.#naptime = naptime;
-        this.writeSettings(this.#pgSettings);
+        this.writeSettings();
         this.postgres.reload();
       },
       signal: this.closing,
@@ -372,8 +373,8 @@ export class Compute extends BaseCompute {
     }
   }
 
-  protected override writeSettings(own: PgSettings): void {
-    this.#pgSettings = own;
+  protected override writeSettings(): void {
+    const own = this.pgSettings;
     const pgSettings = this.#naptime === undefined ? own : { ...own, autovacuum_naptime: this.#naptime };
     writePgSettings({ instanceDir: this.instanceDir, user: this.options.environment.user, pgSettings });
   }
@@ -458,7 +459,7 @@ export class Compute extends BaseCompute {
     // Wait for the WAL stream to start. Otherwise, Postgres would exit before its last WAL is sent.
     await within(stallMs, this.#wal.open()).catch(() => {});
     const stall = this.#killWhenStalled(stallMs);
-    const isClean = await this.postgres.stop('fast', timeoutMs);
+    const isClean = await this.postgres.stop('fast', timeoutMs + this.buffersBytes / CHECKPOINT_BYTES_PER_MS);
     clearInterval(stall);
     // The WAL stream may have broken when Postgres exited. Close it, and send the safekeepers any remaining WAL
     // directly from pg_wal.
@@ -470,8 +471,9 @@ export class Compute extends BaseCompute {
     let isTooLarge = false;
     if (isWhole && (await this.postgres.exited).code === 0) {
       const { fullVersion } = environment.installation;
+      const measuring = refreshDataSize(this.options, this.#dataSize, endLsn);
       const keptLsn = await this.#saveShutdownState(proposer, Math.min(timeoutMs, stallMs));
-      const key = { timelineId: this.timelineId, fullVersion };
+      const key = { timelineId: this.timelineId, fullVersion, dataSize: await measuring };
       const { cacheBytes } = environment;
       isTooLarge = cacheBytes !== undefined && relationBytes(join(this.instanceDir, 'data')) > cacheBytes * KEPT_SHARE;
       try {
@@ -642,6 +644,7 @@ function elect(
 interface Instance extends RunningPostgres {
   readonly lsn: Lsn;
   readonly isKept: boolean;
+  readonly dataSize: DataSize | undefined;
   /**
    * The time just before the shim let Postgres finish its startup, in milliseconds since 1970. All of its writes to the
    * data directory, except the lock file, are later.
@@ -795,7 +798,10 @@ async function discard(instance: Instance | undefined): Promise<void> {
   await instance?.postgres.exited;
 }
 
-interface PreparedDirectory extends Pick<Instance, 'lsn' | 'instanceDir' | 'isKept' | 'base' | 'postgres'> {
+interface PreparedDirectory extends Pick<
+  Instance,
+  'lsn' | 'instanceDir' | 'isKept' | 'dataSize' | 'base' | 'postgres'
+> {
   /**
    * The lease on the LSN at which absent pages are fetched. Rejects with `history-gone` if a kept cache's LSN is no
    * longer retained, which makes that cache unusable.
@@ -835,7 +841,11 @@ async function prepareDirectory(
     },
   };
   const hasCacheLimit = environment.cacheBytes !== undefined;
-  const common = { timelineId, user, token, settings, hasCacheLimit, pgSettings: spec.pgSettings };
+  const common = { timelineId, user, token, settings, hasCacheLimit };
+  const tune = (dataBytes: number): PgSettings => {
+    options.tuning.begin(dataBytes);
+    return options.tuning.apply(spec.pgSettings);
+  };
   const leaseAt = (fetchLsn: Lsn): Promise<LsnLease> =>
     LsnLease.take(pageserver, timelineId, fetchLsn, { signal, log: options.log });
   const checked = kept && {
@@ -845,12 +855,18 @@ async function prepareDirectory(
   };
   if (checked?.condition.kind === 'intact' && hasXidEpoch(checked.instanceDir, spec.xidEpochMin)) {
     const { endLsn, instanceDir, postgres } = checked;
-    const map = refreshDataDirectory({ ...common, certificate: await options.certificate, instanceDir }, endLsn);
+    // A cache of an earlier release has no size.
+    const dataSize = checked.dataSize ?? (await measureData(options));
+    const pgSettings = tune(dataBytesAt(dataSize, endLsn));
+    const map = refreshDataDirectory(
+      { ...common, pgSettings, certificate: await options.certificate, instanceDir },
+      endLsn,
+    );
     if (map !== undefined) {
       const mayHave = mayHaveSubscriptionsIn(join(instanceDir, 'data'));
       const lease = yieldToOthers().then(() => leaseAt(map.startLsn));
       const base = reattachBase(options, map);
-      return { lsn: endLsn, instanceDir, isKept: true, lease, base, postgres, mayHaveSubscriptions: mayHave };
+      return { lsn: endLsn, instanceDir, isKept: true, dataSize, lease, base, postgres, mayHaveSubscriptions: mayHave };
     }
   }
   const unusable = checked?.condition.kind === 'intact' ? undefined : checked;
@@ -868,7 +884,8 @@ async function prepareDirectory(
   createDataDirectory(instanceDir, user);
   const [basebackup, certificate] = await Promise.all([fetching, options.certificate]);
   signal.throwIfAborted();
-  const target = { ...common, certificate, instanceDir };
+  const dataSize = dataSizeOf(basebackup);
+  const target = { ...common, pgSettings: tune(dataSize.bytes), certificate, instanceDir };
   const mayHave = mayHaveSubscriptions(basebackup);
   writeStartupFiles(target, withXidEpoch(basebackup, spec.xidEpochMin));
   // Let the postmaster initialize early only if the control file is final. A single-user session changes that file, and
@@ -885,7 +902,16 @@ async function prepareDirectory(
     throw error;
   }
   const lease = leaseAt(basebackup.lsn);
-  return { lsn: basebackup.lsn, instanceDir, isKept: false, lease, base, postgres, mayHaveSubscriptions: mayHave };
+  return {
+    lsn: basebackup.lsn,
+    instanceDir,
+    isKept: false,
+    dataSize,
+    lease,
+    base,
+    postgres,
+    mayHaveSubscriptions: mayHave,
+  };
 }
 
 async function replaceCache(

@@ -12,7 +12,6 @@
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import type { ActivitySample } from '../api/control.ts';
 import type { Basebackup } from '../api/basebackup.ts';
 import { ownTurn } from '../base/concurrency/own-turn.ts';
@@ -37,6 +36,7 @@ import { preloadSettings } from './admin/preload-libraries.ts';
 import { clearStaleSocket } from './process/stale-socket.ts';
 import { writeSharedInstance } from './sharing.ts';
 import { Stopwatch } from './start-metrics.ts';
+import { dataSizeOf } from './data-size.ts';
 
 const STOP_TIMEOUT_MS = 10_000;
 /**
@@ -53,12 +53,10 @@ interface Parts extends RunningPostgres {
 export class Replica extends BaseCompute {
   readonly #parameters: Basebackup['parameters'];
   readonly #stopWatching: () => void;
-  #pgSettings: PgSettings | undefined;
 
   private constructor(options: ComputeOptions, parts: Parts) {
     super(options, parts, { kind: 'replica', prewarms: true });
     this.#parameters = parts.parameters;
-    this.#pgSettings = options.spec.pgSettings;
     this.#stopWatching = options.environment.safekeepers.watch(() => this.#followSafekeepers());
   }
 
@@ -109,10 +107,9 @@ export class Replica extends BaseCompute {
     await rm(this.instanceDir, { recursive: true, force: true, maxRetries: 3 }).catch(() => {});
   }
 
-  protected override writeSettings(pgSettings: PgSettings | undefined): void {
-    this.#pgSettings = pgSettings;
+  protected override writeSettings(): void {
     const { user } = this.options.environment;
-    const target = { instanceDir: this.instanceDir, timelineId: this.timelineId, user, pgSettings };
+    const target = { instanceDir: this.instanceDir, timelineId: this.timelineId, user, pgSettings: this.pgSettings };
     writeStandbySettings(
       target,
       this.options.environment.installation.pgVersion,
@@ -122,7 +119,7 @@ export class Replica extends BaseCompute {
   }
 
   #followSafekeepers(): void {
-    this.writeSettings(this.#pgSettings);
+    this.writeSettings();
     this.postgres.reload();
   }
 
@@ -158,11 +155,12 @@ async function startPostgres(
       'basebackup',
       pageserver.startBasebackup(timelineId, start.lsn, BASEBACKUP_TIMEOUT_MS, signal),
     );
+    options.tuning.begin(dataSizeOf(basebackup).bytes);
     const target = {
       instanceDir: newInstance(cacheDir),
       timelineId,
       user,
-      pgSettings: spec.pgSettings,
+      pgSettings: options.tuning.apply(spec.pgSettings),
       token: access.read.token,
       certificate: await options.certificate,
       hasCacheLimit: environment.cacheBytes !== undefined,

@@ -83,7 +83,7 @@ const forEach = <T>(names: string, scopes: T): Record<string, T> =>
 test('each pageserver method accepts only the permitted token scopes', async () => {
   const expected = {
     ...forEach(
-      'timelineIdentity timelineStatus waitLsn standbyStart basebackup chooseBase leaseLsn releaseLsn',
+      'timelineIdentity timelineStatus waitLsn standbyStart basebackup chooseBase dataSize leaseLsn releaseLsn',
       READERS,
     ),
     ...forEach(

@@ -552,6 +552,8 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
     return settings['max_connections'] !== undefined;
   }
 
+  async tunedSettings(): Promise<undefined> {}
+
   async checkSettings(): Promise<void> {}
 
   async extensions(): Promise<readonly Extension[]> {

@@ -23,7 +23,7 @@ const APPLICATIONS = 'test/applications/run';
 const CLUSTER = 'test/kubernetes/cluster';
 const OF_COMPUTES = [
   ...['replicas', 'read-replicas', 'past-endpoints', 'endpoint-settings', 'publications', 'compute-cache'],
-  ...['replica-cache', 'forwarded-writes', 'compute-nodes', 'compute-size', 'wake', 'branch-trees'],
+  ...['replica-cache', 'forwarded-writes', 'compute-nodes', 'compute-size', 'wake', 'branch-trees', 'memory-settings'],
 ];
 
 export const RELEASE_TIERS: readonly ReleaseTier[] = [

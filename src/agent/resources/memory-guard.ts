@@ -21,7 +21,7 @@ export interface StoppableCompute extends MeteredCompute {
   die(reason: string): void;
 }
 
-export type Watched = Pick<StoppableCompute, 'memoryLimitFile'>;
+export type Watched = Pick<StoppableCompute, 'memoryLimitFile' | 'buffersBytes'>;
 
 /** Tells the thread to guard a compute or, without `watched`, to leave it alone. */
 export interface GuardRequest {
@@ -85,8 +85,8 @@ export class MemoryGuard {
   }
 
   #update(postmaster: number, compute: StoppableCompute): void {
-    const { memoryLimitFile } = compute;
-    this.#send({ postmaster, watched: compute.isProduction ? undefined : { memoryLimitFile } });
+    const { memoryLimitFile, buffersBytes } = compute;
+    this.#send({ postmaster, watched: compute.isProduction ? undefined : { memoryLimitFile, buffersBytes } });
   }
 
   #send(request: GuardRequest): void {

@@ -7,7 +7,7 @@
 import { availableParallelism } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { HostMemory } from '../../api/settings/host-resources.ts';
-import { SHARED_BUFFERS_MB } from '../../compute/process/settings.ts';
+import { BASE_BUFFERS_BYTES } from '../../api/settings/shared-buffers.ts';
 import { memoryWithChildren, type ProcessMemory } from './process-usage.ts';
 import { SystemMemory } from './system-memory.ts';
 
@@ -15,6 +15,7 @@ export interface MeteredCompute {
   readonly spec: { readonly endpointId: string };
   readonly isProduction: boolean;
   readonly processId: number | undefined;
+  readonly buffersBytes: number;
 }
 
 interface Measured {
@@ -24,8 +25,10 @@ interface Measured {
 }
 
 const MB = 1024 ** 2;
-/** A compute's shared memory: shared buffers, WAL buffers and lock tables. */
-const SHARED_BYTES = (SHARED_BUFFERS_MB + 16) * MB;
+/** The shared memory of a compute with the base amount of shared buffers. It includes WAL buffers and lock tables. */
+const SHARED_BYTES = BASE_BUFFERS_BYTES + 16 * MB;
+/** Further buffers come with headers, hash entries, and larger WAL and SLRU buffers. */
+const BUFFER_OVERHEAD = 1 / 16;
 /** The private memory reserved for a new compute: enough for Postgres' background processes and a few sessions. */
 const PRIVATE_BYTES = 32 * MB;
 /**
@@ -52,8 +55,10 @@ const INTERVAL_MS = 1_000;
 const STEADY_INTERVAL_MS = 3_000;
 /** The pause after measuring one compute. It bounds the meter's work per second, however many computes run. */
 const PAUSE_MS = 20;
-/** One per CPU, because further starts delay commits. Read once, because the agent may later pin itself to a CPU. */
-const STARTS_MAX = Math.max(2, availableParallelism());
+/** Read once, because the agent may later pin itself to a CPU. */
+export const CPU_COUNT = availableParallelism();
+/** One per CPU, because further starts delay commits. */
+const STARTS_MAX = Math.max(2, CPU_COUNT);
 const UNMEASURED: ProcessMemory = { privateBytes: 0, sharedBytes: 0 };
 
 export const WAKE_BYTES = SHARED_BYTES + PRIVATE_BYTES;
@@ -62,13 +67,19 @@ export function defaultMemoryLimit(totalBytes: number): number {
   return Math.max(WAKE_BYTES, Math.floor(totalBytes * (1 - PLATFORM_SHARE)) - PLATFORM_BYTES);
 }
 
-export function reservedBytesOf({ privateBytes, sharedBytes }: ProcessMemory): number {
-  return Math.max(sharedBytes, SHARED_BYTES) + Math.max(Math.ceil(privateBytes * (1 + GROWTH_SHARE)), PRIVATE_BYTES);
+/** The shared memory that a compute with these shared buffers reserves. */
+export function sharedBytesOf(buffersBytes: number): number {
+  return SHARED_BYTES + Math.max(0, buffersBytes - BASE_BUFFERS_BYTES) * (1 + BUFFER_OVERHEAD);
+}
+
+export function reservedBytesOf({ privateBytes, sharedBytes }: ProcessMemory, buffersBytes: number): number {
+  const processBytes = Math.max(Math.ceil(privateBytes * (1 + GROWTH_SHARE)), PRIVATE_BYTES);
+  return Math.max(sharedBytes, sharedBytesOf(buffersBytes)) + processBytes;
 }
 
 /** The memory that a compute uses beyond what its wake reserved. */
-export function excessBytesOf({ privateBytes, sharedBytes }: ProcessMemory): number {
-  return Math.max(0, privateBytes - PRIVATE_BYTES) + Math.max(0, sharedBytes - SHARED_BYTES);
+export function excessBytesOf({ privateBytes, sharedBytes }: ProcessMemory, buffersBytes: number): number {
+  return Math.max(0, privateBytes - PRIVATE_BYTES) + Math.max(0, sharedBytes - sharedBytesOf(buffersBytes));
 }
 
 export class MemoryMeter {
@@ -84,14 +95,21 @@ export class MemoryMeter {
     void this.#keepMeasuring(signal);
   }
 
+  capacity(): { readonly totalBytes: number; readonly limitBytes: number } {
+    const { totalBytes } = this.#system.read();
+    return { totalBytes, limitBytes: this.#limitBytes ?? defaultMemoryLimit(totalBytes) };
+  }
+
   read(): HostMemory {
     const { totalBytes, availableBytes } = this.#system.read();
     let growthBytes = 0;
     const computes = this.#computes().map((compute) => {
       const { sinceMs, memory } = this.#entryOf(compute);
-      const [usedBytes, reservedBytes] = [memory.privateBytes + memory.sharedBytes, reservedBytesOf(memory)];
+      const { isProduction, buffersBytes } = compute;
+      const usedBytes = memory.privateBytes + memory.sharedBytes;
+      const reservedBytes = reservedBytesOf(memory, buffersBytes);
       if (performance.now() - sinceMs < GROWING_MS) growthBytes += reservedBytes - usedBytes;
-      return { endpointId: compute.spec.endpointId, usedBytes, reservedBytes, isProduction: compute.isProduction };
+      return { endpointId: compute.spec.endpointId, usedBytes, reservedBytes, buffersBytes, isProduction };
     });
     return {
       limitBytes: this.#limitBytes ?? defaultMemoryLimit(totalBytes),

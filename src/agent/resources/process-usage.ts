@@ -95,8 +95,10 @@ function cpuTicks(pid: number): { own: number; ofEnded: number } {
   return { own: user + system, ofEnded: endedUser + endedSystem };
 }
 
+/** Page tables count as private memory. Each backend needs 2 MB of them for a gigabyte of buffers that it has used. */
 function memoryOf(pid: number): ProcessMemory {
   const text = readFileSync(`/proc/${pid}/status`, 'utf8');
   const [, anonymous = 0, shared = 0] = /^RssAnon:\s+(\d+)[^]*?^RssShmem:\s+(\d+)/m.exec(text) ?? [];
-  return { privateBytes: 1024 * Number(anonymous), sharedBytes: 1024 * Number(shared) };
+  const [, tables = 0] = /^VmPTE:\s+(\d+)/m.exec(text) ?? [];
+  return { privateBytes: 1024 * (Number(anonymous) + Number(tables)), sharedBytes: 1024 * Number(shared) };
 }

@@ -49,6 +49,11 @@ test("a compute whose memory is not in users' sessions is killed only in a criti
   assert.deepEqual([decide(500, computes), decide(100, computes)], [undefined, 'compute 3000']);
 });
 
+test('large shared buffers get their compute killed in a critical shortage, and hide no runaway session before', () => {
+  const computes = [{ ...compute([5]), extraBuffersBytes: 3000 * MB }, compute([600])];
+  assert.deepEqual([decide(500, computes), decide(100, computes)], ['sessions 600', 'compute 5']);
+});
+
 test('samples become more frequent as the available memory approaches the reserve', () => {
   assert.deepEqual([7000, 1200, 800, 0].map(hostWith).map(sampleDelayMs), [1000, 100, 20, 20]);
 });

@@ -18,6 +18,8 @@ export interface GuardedProcess {
 
 export interface GuardedCompute {
   readonly excessBytes: number;
+  /** The shared buffers in use beyond the base amount. Only a kill frees them, so they count in a critical shortage. */
+  readonly extraBuffersBytes?: number;
   readonly processes: readonly GuardedProcess[];
 }
 
@@ -59,16 +61,18 @@ export function decideStop<Compute extends GuardedCompute>(
   computes: readonly Compute[],
   nowMs: number,
 ): Stop<Compute> | undefined {
-  const [compute] = computes.toSorted((a, b) => b.excessBytes - a.excessBytes);
-  if (compute === undefined || !isShort(memory)) return undefined;
   const isCritical = memory.availableBytes < reserveBytesOf(memory.totalBytes) * CRITICAL_SHARE;
+  const excessOf = ({ excessBytes, extraBuffersBytes = 0 }: Compute): number =>
+    excessBytes + (isCritical ? extraBuffersBytes : 0);
+  const [compute] = computes.toSorted((a, b) => excessOf(b) - excessOf(a));
+  if (compute === undefined || !isShort(memory)) return undefined;
   // Many computes can fill a host together, so the excess of all counts in a critical shortage.
-  const causeBytes = (isCritical ? computes : [compute]).reduce((sum, { excessBytes }) => sum + excessBytes, 0);
+  const causeBytes = (isCritical ? computes : [compute]).reduce((sum, each) => sum + excessOf(each), 0);
   if (causeBytes <= Math.max(0, memory.availableBytes)) return undefined;
 
   const bySize = compute.processes.toSorted((a, b) => b.privateBytes - a.privateBytes);
   const sessions: GuardedProcess[] = [];
-  let missingBytes = compute.excessBytes / 2;
+  let missingBytes = excessOf(compute) / 2;
   for (const each of bySize) {
     if (!each.isSession || missingBytes <= 0) continue;
     sessions.push(each);

@@ -46,7 +46,8 @@ function relieve(memory: MemoryReading): number {
   const stop = decideStop(memory, postmasters.map(measure), nowMs);
   if (stop === undefined) return Math.min(PAUSE_MS_MAX, (performance.now() - nowMs) * PAUSE_FACTOR);
   const { kind, compute, pids } = stop;
-  const { postmaster, excessBytes, processes } = compute;
+  const { postmaster, extraBuffersBytes = 0, processes } = compute;
+  const excessBytes = compute.excessBytes + extraBuffersBytes;
   const { availableBytes } = memory;
   port.postMessage({ kind, postmaster, processCount: pids.length, excessBytes, availableBytes } satisfies StopReport);
   if (kind === 'compute') {
@@ -72,10 +73,13 @@ function measure(postmaster: number): GuardedCompute & { readonly postmaster: nu
     const ending = earlier && { sinceMs: earlier.sinceMs, isFreeing: memory.privateBytes < earlier.privateBytes };
     return { ...memory, pid, ending, privateBytes: Math.max(memory.privateBytes, earlier?.privateBytes ?? 0) };
   });
-  const excessBytes = excessBytesOf(totalMemory(measured));
+  const total = totalMemory(measured);
+  const excessBytes = excessBytesOf(total, computes.get(postmaster)!.buffersBytes);
+  const extraBuffersBytes = excessBytesOf(total, 0) - excessBytes;
   const isSession = (pid: number): boolean => endings.has(pid) || (kindOf(pid) ?? 'platform') !== 'platform';
-  const processes = excessBytes === 0 ? [] : measured.map((each) => ({ ...each, isSession: isSession(each.pid) }));
-  return { postmaster, excessBytes, processes };
+  const processes =
+    excessBytes + extraBuffersBytes === 0 ? [] : measured.map((each) => ({ ...each, isSession: isSession(each.pid) }));
+  return { postmaster, excessBytes, extraBuffersBytes, processes };
 }
 
 function signal(pid: number, name: NodeJS.Signals): void {

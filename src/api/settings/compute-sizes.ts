@@ -13,9 +13,15 @@ export interface ComputeSizes {
   /**
    * Changes the CPU and memory limits of a running compute to `sizeCu` compute units. An undefined `sizeCu` lets it use
    * the whole machine. Resolves when the limits are enforced, or have turned out to be unenforceable. `reason` is
-   * written to the compute's log. `greatestCu` is the upper bound of the compute's size, as in ComputeSpec.
+   * written to the compute's log. `greatestCu` and `leastCu` are the bounds of the size, as in ComputeSpec.
    */
-  resize(endpointId: string, sizeCu: number | undefined, reason?: string, greatestCu?: number): Promise<void>;
+  resize(
+    endpointId: string,
+    sizeCu: number | undefined,
+    reason?: string,
+    greatestCu?: number,
+    leastCu?: number,
+  ): Promise<void>;
   /**
    * Why the computes' CPU and memory limits cannot be enforced on this host. Undefined if they can be, or if enforcing
    * them has not been tried yet.

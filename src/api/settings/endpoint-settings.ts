@@ -7,7 +7,7 @@
 export const ENDPOINT_SETTINGS: ReadonlySet<string> = new Set(
   `
   work_mem maintenance_work_mem autovacuum_work_mem logical_decoding_work_mem hash_mem_multiplier temp_buffers
-  temp_file_limit vacuum_buffer_usage_limit
+  temp_file_limit vacuum_buffer_usage_limit shared_buffers
 
   effective_cache_size effective_io_concurrency maintenance_io_concurrency random_page_cost seq_page_cost
   cpu_tuple_cost cpu_index_tuple_cost cpu_operator_cost
@@ -72,6 +72,18 @@ export const SETTING_LIMITS: Readonly<Record<string, readonly [least: number, mo
 
 /** Setting values by name. Numbers and booleans are stored as text, as in postgresql.conf. */
 export type PgSettings = Readonly<Record<string, string>>;
+
+/** Where the value of a memory setting comes from. `buffers` means that it follows `shared_buffers`. */
+export const SETTING_SOURCES = ['user', 'size', 'data', 'host', 'buffers'] as const;
+
+/** A setting of a running compute that Strata derives, unless a user sets it. */
+export interface TunedSetting {
+  readonly name: string;
+  readonly value: string;
+  readonly source: (typeof SETTING_SOURCES)[number];
+  /** Why the value is lower than its source calls for, or what the next start changes. */
+  readonly note?: string;
+}
 
 /** The Postgres major version that introduced each setting. Settings that exist in Postgres 15 are not listed. */
 const FIRST_VERSIONS: Readonly<Record<string, number>> = {

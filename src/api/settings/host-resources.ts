@@ -9,7 +9,7 @@ export interface HostMemory {
    * negative.
    */
   readonly availableBytes: number;
-  /** The memory that a compute reserves when it starts. */
+  /** The memory that a compute needs to start. It gets larger shared buffers only if there is room. */
   readonly wakeBytes: number;
   /** How many computes should start at a time. Undefined if there is no limit, or the agent's release is older. */
   readonly startsMax?: number | undefined;
@@ -40,6 +40,8 @@ export interface ComputeMemory {
    * headroom for more sessions.
    */
   readonly reservedBytes: number;
+  /** The size of the compute's shared buffers. Undefined if the agent's release is older. */
+  readonly buffersBytes?: number;
   /** Whether the agent treats the compute as production. Undefined if the agent's release is older. */
   readonly isProduction?: boolean;
 }

@@ -1,6 +1,7 @@
 /** Schemas and routes of the API for endpoints and their connection strings. */
 import type { Static } from 'typebox';
 import { MAX_CU, MIN_CU } from '../settings/compute-sizes.ts';
+import { SETTING_SOURCES } from '../settings/endpoint-settings.ts';
 import { enumOf, list, map, nullable, object, record } from './json-schema.ts';
 import { operations } from './operations.ts';
 import { displayName, flagText, id, shortText, uncheckedSettings } from './request-values.ts';
@@ -65,6 +66,8 @@ export const endpoint = record(
     size_in_force_cu: amount,
     /** Why the compute's CPU and memory limits cannot be enforced. */
     size_refusal: text,
+    /** The memory settings of the running compute, with their origins. Only a request for one endpoint returns them. */
+    compute_settings: list(record({ name: text, value: text, source: enumOf(...SETTING_SOURCES) }, { note: text })),
   },
 );
 export type Endpoint = Static<typeof endpoint>;

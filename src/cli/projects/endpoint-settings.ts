@@ -2,6 +2,7 @@
 import type { Command } from 'commander';
 import { REPLICAS } from '../../api/settings/read-only-settings.ts';
 import type { EndpointSettings, RequestedSizeLimits } from '../../api/v2/endpoints.ts';
+import { describeBuffers } from './compute-settings.ts';
 import { describeSize, sizeOption } from './compute-size.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { findEndpoint } from '../client/find-endpoint.ts';
@@ -52,13 +53,16 @@ export function setCommand(context: CliContext): Command {
       const { api, project } = scope;
       const id = options.all ? undefined : (await findEndpoint(scope, target)).id;
       const params = id === undefined ? undefined : { project: project.id, endpoint: id };
+      const readEndpoint = async () =>
+        params && (await api.request('GET /projects/:project/endpoints/:endpoint', params)).endpoint;
       if (params !== undefined && options.cu !== undefined && changes.length === 0) {
         const { endpoint } = await api.request('PATCH /projects/:project/endpoints/:endpoint', {
           ...params,
           body: { endpoint: options.cu },
         });
+        const buffers = options.output === 'json' ? [] : describeBuffers(await readEndpoint());
         return show(context, options, endpoint, () =>
-          formatFields([['endpoint', endpoint.id], ...describeSize(endpoint)]),
+          formatFields([['endpoint', endpoint.id], ...describeSize(endpoint), ...buffers]),
         );
       }
       const read = async (): Promise<EndpointSettings> => {
@@ -66,7 +70,7 @@ export function setCommand(context: CliContext): Command {
           const response = await api.request('GET /projects/:project', { project: project.id });
           return response.project.default_endpoint_settings;
         }
-        return (await api.request('GET /projects/:project/endpoints/:endpoint', params)).endpoint.settings;
+        return (await readEndpoint())!.settings;
       };
       let settings = await read();
       if (changes.length > 0) {
@@ -88,6 +92,15 @@ export function setCommand(context: CliContext): Command {
               });
         for (const operation of operations) await waitFor(scope, operation, context);
         settings = await read();
+        if (options.output !== 'json' && changes.some(([name]) => name === 'shared_buffers')) {
+          const isRestarted = operations.some(({ action }) => action === 'start_compute');
+          const [running] = describeBuffers(await readEndpoint());
+          const restart = params === undefined ? 'the active endpoints were' : 'the endpoint was';
+          context.printError(
+            `shared_buffers takes effect when an endpoint starts${isRestarted ? `, so ${restart} restarted` : ''}` +
+              (running === undefined ? '' : `; it is now ${running[1]}`),
+          );
+        }
       }
       const rows = Object.entries(settings.pg_settings ?? {});
       show(context, options, settings.pg_settings ?? {}, () =>

@@ -4,6 +4,7 @@ import { REPLICAS } from '../../api/settings/read-only-settings.ts';
 import type { Endpoint, RequestedSizeLimits } from '../../api/v2/endpoints.ts';
 import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import { describeSize, formatComputeSize, sizeOption } from './compute-size.ts';
+import { describeSettings } from './compute-settings.ts';
 import { connectionUri } from './connect.ts';
 import { type CliContext, type ProjectOptions, openProject, projectCommand, show } from '../client/context.ts';
 import { findBranch, listBranches, listEndpoints, namesOfBranches } from '../client/entities.ts';
@@ -126,6 +127,7 @@ function getCommand(context: CliContext): Command {
           ['state', endpoint.current_state],
           ...describeSize(endpoint),
           ['last active', formatAgo(endpoint.last_active, context.now())],
+          ...describeSettings(endpoint),
         ]),
       );
     });

@@ -72,6 +72,11 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
     // across hosts.
     computeOf: () => undefined,
     configure: async (id, settings) => (await optional(id)?.configure(id, settings)) ?? false,
+    // An agent of an earlier release lacks this method.
+    tunedSettings: async (id) =>
+      optional(id)
+        ?.tunedSettings(id)
+        .catch(() => undefined),
     maintain: async (id, idleSinceMs) => (await optional(id)?.maintain(id, idleSinceMs)) ?? false,
     setProduction: async (id, isProduction) => optional(id)?.setProduction(id, isProduction),
     refuseWrites: async (id, refusal) => optional(id)?.refuseWrites(id, refusal),

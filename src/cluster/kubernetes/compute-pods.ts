@@ -285,7 +285,7 @@ export class ComputePods implements AgentPool {
       // Also remove an outdated pod at once, because a rollout deletes the outdated pods that the Deployment still
       // owns.
       if (nowMs < (memo.busyUntilMs ?? 0) && !isLow && !isOutdated) return [];
-      const wanted = this.#resourcesOf(endpointId) ?? resourcesOf(spares.spec.template);
+      const wanted = this.#resourcesOf(node, endpointId) ?? resourcesOf(spares.spec.template);
       if (isClaimed(pod)) return this.#resize(memo, pod, wanted);
       owner ??= api.get(`configmaps/${name}-computes`);
       return owner.then((found) => this.#takeOver(pod, projectId, found)).then(() => this.#resize(memo, pod, wanted));
@@ -302,9 +302,11 @@ export class ComputePods implements AgentPool {
     return this.#options.api.patch(`pods/${pod.metadata.name}`, { metadata: { labels, ownerReferences } });
   }
 
-  #resourcesOf(endpointId: string | undefined): Resources | undefined {
+  #resourcesOf(node: ClusterNode, endpointId: string | undefined): Resources | undefined {
     const row = endpointId === undefined ? undefined : this.#options.metadata.byId('endpoints', endpointId);
-    return row?.size_cu ? resourcesFor(row.size_cu, row.autoscaling_limit_max_cu) : undefined;
+    if (!row?.size_cu) return undefined;
+    const compute = this.#options.table.memoryOf(node)?.computes.find((each) => each.endpointId === endpointId);
+    return resourcesFor(row.size_cu, row.autoscaling_limit_max_cu, compute?.buffersBytes);
   }
 
   async #resize(memo: Memo, pod: Pod, { requests, limits }: Resources): Promise<void> {

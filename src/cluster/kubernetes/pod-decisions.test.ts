@@ -102,6 +102,7 @@ test("a pod requests the compute's current size, and its memory limit fits the m
     requests: { cpu: '250m', memory: '1Gi' },
     limits: { cpu: '250m', memory: '8320Mi' },
   });
+  assert.equal(resourcesFor(0.25, 0.25, 896 * 2 ** 20).limits!.memory, '1536Mi');
   assert.deepEqual(resourcesFor(2, 2), {
     requests: { cpu: '2', memory: '8Gi' },
     limits: { cpu: '2', memory: '8320Mi' },

@@ -1,5 +1,6 @@
 /** Pure functions that decide which pod runs a compute, which pods are deleted, and how large a pod is. */
 import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
+import { memoryBytesOf } from '../../api/settings/shared-buffers.ts';
 import { narrow, withFewestShards } from '../agents/placement.ts';
 import type { Resources } from './objects.ts';
 
@@ -127,9 +128,9 @@ export function isInUse({ endpointCount, hiddenCount }: ComputePod): boolean {
  * Returns a pod's resources in Kubernetes' canonical form. The memory limit fits the compute's maximum size, because
  * exceeding the limit kills the container.
  */
-export function resourcesFor(sizeCu: number, greatestCu: number): Resources {
+export function resourcesFor(sizeCu: number, greatestCu: number, buffersBytes = 0): Resources {
   const cpu = Number.isInteger(sizeCu) ? String(sizeCu) : `${sizeCu * 1000}m`;
-  const limitMb = (Math.max(sizeCu, greatestCu) * BYTES_PER_CU) / 2 ** 20 + AGENT_MEMORY_MB;
+  const limitMb = memoryBytesOf(Math.max(sizeCu, greatestCu), buffersBytes) / 2 ** 20 + AGENT_MEMORY_MB;
   return {
     requests: { cpu, memory: `${(sizeCu * BYTES_PER_CU) / 2 ** 30}Gi` },
     limits: { cpu, memory: `${limitMb}Mi` },

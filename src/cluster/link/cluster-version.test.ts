@@ -21,6 +21,7 @@ const SCHEMAS: Readonly<Record<number, number>> = {
   13: 51,
   14: 52,
   15: 52,
+  16: 52,
 };
 
 /**

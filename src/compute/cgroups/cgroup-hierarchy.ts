@@ -19,9 +19,9 @@ export interface CgroupHierarchy {
   /**
    * Sets a cgroup's CPU and memory limits to `sizeCu` compute units, or removes them if `sizeCu` is undefined.
    * `greatestCu` is the compute's maximum size. The kernel throttles memory use above `sizeCu` only if the compute is
-   * below that maximum.
+   * below that maximum. `memoryBytes` is the memory of `sizeCu`.
    */
-  limit(group: string, sizeCu: number | undefined, greatestCu: number | undefined): Promise<void>;
+  limit(group: string, sizeCu: number | undefined, greatestCu: number | undefined, memoryBytes: number): Promise<void>;
   /**
    * Sets the cgroup's hard memory limit, at which the kernel kills a process. If the memory in use does not fit in
    * `limitBytes` with a margin, sets a higher limit instead and returns false.
@@ -52,13 +52,13 @@ const REMOVE_PAUSE_MS = 20;
  */
 export function readOnlyPlace(
   usage: () => Promise<GroupUsage>,
-  noteSize: (sizeCu: number | undefined) => void,
+  noteSize: (memoryBytes: number) => void,
 ): CgroupHierarchy {
   return {
     directories: () => [],
     entrances: () => [],
     memoryStatistics: () => undefined,
-    limit: async (_group, sizeCu) => noteSize(sizeCu),
+    limit: async (_group, _sizeCu, _greatestCu, memoryBytes) => noteSize(memoryBytes),
     capMemory: async () => true,
     usage,
     leave: async () => {},

@@ -61,7 +61,7 @@ export async function findContainerV1(): Promise<CgroupHierarchy | undefined> {
     place &&
     readOnlyPlace(
       () => place.usage(''),
-      (sizeCu) => place.noteSize('', sizeCu),
+      (memoryBytes) => place.noteSize('', memoryBytes),
     )
   );
 }
@@ -123,9 +123,9 @@ class PlaceV1 implements CgroupHierarchy {
     return true;
   }
 
-  async limit(group: string, sizeCu: number | undefined): Promise<void> {
+  async limit(group: string, sizeCu: number | undefined, _greatestCu: unknown, memoryBytes: number): Promise<void> {
     const write = (name: string, value: number) => writeFile(this.#file(group, name), String(value));
-    this.noteSize(group, sizeCu);
+    this.noteSize(group, memoryBytes);
     await write('cpu.cfs_period_us', CPU_PERIOD_US);
     const quotaUs = sizeCu === undefined ? NO_LIMIT : Math.round(sizeCu * CPU_PERIOD_US);
     await write('cpu.cfs_quota_us', quotaUs).catch((error: NodeJS.ErrnoException) => {
@@ -137,8 +137,8 @@ class PlaceV1 implements CgroupHierarchy {
     await write('cpu.shares', Math.round((sizeCu ?? UNLIMITED_WEIGHT_CU) * SHARES_PER_CU));
   }
 
-  noteSize(group: string, sizeCu: number | undefined): void {
-    this.#overuse.noteSize(group, sizeCu);
+  noteSize(group: string, memoryBytes: number): void {
+    this.#overuse.noteSize(group, memoryBytes);
   }
 
   async usage(group: string): Promise<GroupUsage> {

@@ -18,11 +18,11 @@ test("in a container, memory use above the compute's size counts as waiting for 
     context.mock.timers.tick(5000);
     return (await container.usage('ep')).memoryWaitSeconds;
   };
-  await container.limit('ep', 0.25, 4);
+  await container.limit('ep', 0.25, 4, GB);
   assert.equal(await waitAfterUsing('anon 0\n'), 2);
   assert.equal(await waitAfterUsing(`anon ${GB / 2}\nactive_file ${GB}\n`), 2);
   assert.equal(await waitAfterUsing(`anon ${GB / 2}\nshmem ${GB}\n`), 7);
   assert.equal(await waitAfterUsing(`anon ${2 * GB}\n`), 12);
-  await container.limit('ep', 1, 4);
+  await container.limit('ep', 1, 4, 4 * GB);
   assert.equal(await waitAfterUsing(`anon ${2 * GB}\n`), await waitAfterUsing(`anon ${2 * GB}\n`));
 });

@@ -12,7 +12,6 @@
 import { existsSync } from 'node:fs';
 import { mkdir, readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
 import { limitOf } from './cgroup-limits.ts';
 import {
   CPU_PERIOD_US,
@@ -67,7 +66,7 @@ export async function findContainerV2(directory?: string): Promise<CgroupHierarc
   const place = placeIn(directory ?? (await ownGroupV2()), '', async () => {}, overuse);
   return readOnlyPlace(
     () => place.usage(''),
-    (sizeCu) => overuse.noteSize('', sizeCu),
+    (memoryBytes) => overuse.noteSize('', memoryBytes),
   );
 }
 
@@ -98,12 +97,12 @@ function placeIn(
       await writeFile(join(directory(group), 'memory.max'), cap);
       return neededBytes <= limitBytes;
     },
-    async limit(group, sizeCu, greatestCu) {
+    async limit(group, sizeCu, greatestCu, memoryBytes) {
       const write = (name: string, value: string | number) => writeFile(join(directory(group), name), String(value));
-      overuse.noteSize(group, sizeCu);
+      overuse.noteSize(group, memoryBytes);
       await write('cpu.max', `${sizeCu === undefined ? 'max' : Math.round(sizeCu * CPU_PERIOD_US)} ${CPU_PERIOD_US}`);
       await write('cpu.weight', Math.round((sizeCu ?? UNLIMITED_WEIGHT_CU) * WEIGHT_PER_CU));
-      await write('memory.high', sizeCu === undefined || sizeCu === greatestCu ? 'max' : sizeCu * BYTES_PER_CU);
+      await write('memory.high', sizeCu === undefined || sizeCu === greatestCu ? 'max' : memoryBytes);
     },
     async usage(group) {
       const [cpu, memory, waits] = await Promise.all(

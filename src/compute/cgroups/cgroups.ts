@@ -6,12 +6,12 @@
  * A compute that exceeds its CPU quota waits for the next scheduling period. The quota applies only once Postgres has
  * started, so that a small compute wakes as fast as a large one. The shim fails a query that would need more memory
  * than the compute's maximum size (shim/memory-limit.c). Shared buffers cannot be resized while Postgres runs, so they
- * are sized for the smallest compute.
+ * raise the memory limit of a size that has become too small for them.
  */
 import { rmSync } from 'node:fs';
 import { mkdir } from 'node:fs/promises';
 import { basename, join } from 'node:path';
-import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
+import { memoryBytesOf } from '../../api/settings/shared-buffers.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import type { Logger } from '../../base/log.ts';
 import {
@@ -92,7 +92,7 @@ export class Cgroups {
       this.#groups.set(group, undefined);
       if (greatestCu === undefined) return;
       const held = await this.#create(group);
-      await this.#limitMemory(group, held, greatestCu);
+      await this.#limitMemory(group, held, greatestCu, 0);
       entrances = held.place.entrances(group);
     });
     return { entrances, memoryLimitFile: join(this.#limitsDir, group) };
@@ -102,12 +102,18 @@ export class Cgroups {
    * Changes the size of a running Postgres, and moves it to its cgroup if it started without one. An undefined size
    * means unlimited. Resolves to whether the compute now has a cgroup.
    */
-  async hold(group: string, postmasterPid: number, sizeCu?: number, greatestCu?: number): Promise<boolean> {
+  async hold(
+    group: string,
+    postmasterPid: number,
+    buffersBytes: number,
+    sizeCu?: number,
+    greatestCu?: number,
+  ): Promise<boolean> {
     await this.#enforce(group, async () => {
       if (!this.#groups.has(group) || (this.#groups.get(group) === undefined && sizeCu === undefined)) return;
       const held = this.#groups.get(group) ?? (await this.#create(group));
-      await held.place.limit(group, sizeCu, greatestCu);
-      await this.#limitMemory(group, held, greatestCu);
+      await held.place.limit(group, sizeCu, greatestCu, memoryBytesOf(sizeCu ?? Infinity, buffersBytes));
+      await this.#limitMemory(group, held, greatestCu, buffersBytes);
       for (const directory of held.place.directories(group)) await moveWithChildren(postmasterPid, directory);
       this.#refusal = undefined;
     });
@@ -161,10 +167,15 @@ export class Cgroups {
    * below the memory in use, so that usage is measured before it is set. The shim's limit comes first because it keeps
    * the usage from growing after the measurement.
    */
-  async #limitMemory(group: string, held: HeldGroup, greatestCu: number | undefined): Promise<void> {
+  async #limitMemory(
+    group: string,
+    held: HeldGroup,
+    greatestCu: number | undefined,
+    buffersBytes: number,
+  ): Promise<void> {
     const statistics = held.place.memoryStatistics(group);
     if (statistics === undefined) return;
-    const limitBytes = greatestCu === undefined ? undefined : greatestCu * BYTES_PER_CU;
+    const limitBytes = greatestCu === undefined ? undefined : memoryBytesOf(greatestCu, buffersBytes);
     const file = join(this.#limitsDir, group);
     if (limitBytes === undefined) rmSync(file, { force: true });
     else publish(file, `${limitBytes} ${statistics}`);

@@ -3,14 +3,13 @@
  * size: with cgroup v1, and in a pod, whose limit is that of the maximum size. If a sample finds a compute above its
  * size, the whole time since the previous sample counts as time spent waiting for memory.
  */
-import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
 
 export class MemoryOveruse {
   readonly #groups = new Map<string, { readonly sizeBytes: number; seconds: number; sampledAtMs?: number }>();
 
-  /** Records a cgroup's size in compute units, and resets the time that the cgroup has spent above its size. */
-  noteSize(group: string, sizeCu: number | undefined): void {
-    this.#groups.set(group, { sizeBytes: (sizeCu ?? Infinity) * BYTES_PER_CU, seconds: 0 });
+  /** Records the memory of a cgroup's size, and resets the time that the cgroup has spent above its size. */
+  noteSize(group: string, sizeBytes: number): void {
+    this.#groups.set(group, { sizeBytes, seconds: 0 });
   }
 
   /** Returns the time that the cgroup has spent above its size. `heldBytes` is the memory that cannot be reclaimed. */

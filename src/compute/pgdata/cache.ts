@@ -11,6 +11,7 @@
  * - fullVersion: the Postgres version
  * - bootId: the compute syncs nothing, so the cache may be incomplete after a reboot
  * - manifestCrc: see cache-manifest.ts
+ * - dataSize: the size of the branch's data (compute/data-size.ts)
  * - sizeBytes: the disk space of the cache directory; added once it has been measured
  */
 import {
@@ -26,6 +27,7 @@ import {
 } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
+import type { DataSize } from '../../api/pageserver.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 
 export interface CacheKey {
@@ -41,6 +43,7 @@ export interface CacheMark extends CacheKey {
   /** The CRC of the cache's manifest. Absent if an earlier release wrote the cache. */
   readonly manifestCrc?: number;
   readonly sizeBytes?: number;
+  readonly dataSize?: DataSize | undefined;
 }
 
 export const CACHE_FILE = 'cache.json';
@@ -59,6 +62,7 @@ export interface KeptCache {
   readonly instanceDir: string;
   readonly endLsn: Lsn;
   readonly manifestCrc: number | undefined;
+  readonly dataSize?: DataSize;
 }
 
 /**
@@ -78,7 +82,8 @@ export function takeCache(
     kept.fullVersion === key.fullVersion &&
     existsSync(join(cacheDir, kept.instance));
   if (!isSame) return undefined;
-  return { instanceDir: join(cacheDir, kept.instance), endLsn: kept.endLsn, manifestCrc: kept.manifestCrc };
+  const { endLsn, manifestCrc, dataSize } = kept;
+  return { instanceDir: join(cacheDir, kept.instance), endLsn, manifestCrc, ...(dataSize && { dataSize }) };
 }
 
 /**
@@ -99,7 +104,12 @@ export function readCacheMark(cacheDir: string): CacheMark | undefined {
  * Marks a cleanly stopped compute's directory as the kept cache. The marker file is not fsynced: it is invalid after a
  * reboot anyway, and an fsync could be slow because nothing else on this disk is synced.
  */
-export function keepCache(cacheDir: string, instanceDir: string, key: CacheKey, manifestCrc: number): void {
+export function keepCache(
+  cacheDir: string,
+  instanceDir: string,
+  key: CacheKey & Pick<CacheMark, 'dataSize'>,
+  manifestCrc: number,
+): void {
   const instance = instanceDir.slice(cacheDir.length + 1);
   const mark = { instance, ...key, manifestCrc, bootId: bootId() };
   const file = join(cacheDir, CACHE_FILE);

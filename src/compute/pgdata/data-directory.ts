@@ -238,7 +238,9 @@ export function writeStandbySettings(
  */
 export function writePgSettings(target: Pick<InstanceTarget, 'instanceDir' | 'user' | 'pgSettings'>): void {
   const path = join(target.instanceDir, 'data', 'postgresql.auto.conf');
-  new OwnedFiles(target.user).file(path, encodeSettings(target.pgSettings ?? {}));
+  // Replace the file atomically, because a process may still be reloading it.
+  new OwnedFiles(target.user).file(`${path}.new`, encodeSettings(target.pgSettings ?? {}));
+  renameSync(`${path}.new`, path);
 }
 
 function walPasswordFileOf(instanceDir: string): string {

@@ -17,14 +17,15 @@ export const PROPOSER_SLOT = 'strata';
  */
 export const PROPOSER_NAME = 'strata_proposer';
 
-export const SHARED_BUFFERS_MB = 128;
+/** The largest `max_worker_processes` that Strata derives for a primary (tuning/tuning-decision.ts). */
+export const WORKER_PROCESSES_MAX = 40;
 const PREPARED_MAX = 64;
 
 export type Settings = Readonly<Record<string, string>>;
 
 /**
  * Returns the settings of every compute. `extra` can override the defaults, but not the settings that affect
- * durability.
+ * durability. The memory settings come from tuning/.
  */
 export function computeSettings(options: {
   readonly pgVersion: PgVersion;
@@ -40,12 +41,8 @@ export function computeSettings(options: {
 }): Settings {
   const { pgVersion, socketDir, certificateFile, commitsByOwnWal, hasLogicalReplication, extra } = options;
   return {
-    // shared_buffers must fit the smallest compute size, 1 GB, because it cannot change when a running compute is
-    // resized.
-    shared_buffers: `${SHARED_BUFFERS_MB}MB`,
     max_connections: '100',
     max_prepared_transactions: String(PREPARED_MAX),
-    max_wal_size: '1GB',
     log_min_messages: 'warning',
     log_line_prefix: '%m [%p] %q%u@%d ',
     timezone: 'UTC',
@@ -170,7 +167,8 @@ export function standbySettings(options: {
     wal_retrieve_retry_interval: '200ms',
     synchronous_standby_names: '',
     max_connections: most(100, parameters.maxConnections),
-    max_worker_processes: most(8, parameters.maxWorkerProcesses),
+    // The primary can restart with another size or on another host, while this standby keeps running.
+    max_worker_processes: most(WORKER_PROCESSES_MAX, parameters.maxWorkerProcesses),
     max_wal_senders: most(10, parameters.maxWalSenders),
     max_prepared_transactions: most(PREPARED_MAX, parameters.maxPreparedTransactions),
     max_locks_per_transaction: most(options.pgVersion >= 19 ? 128 : 64, parameters.maxLocksPerTransaction),

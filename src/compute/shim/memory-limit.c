@@ -115,7 +115,8 @@ static size_t held_bytes(const char *stat_path)
 	size_t shared = statistic(text, "\nshmem "), buffers = (size_t)NBuffers * PAGE_SIZE_BYTES;
 	/* Anonymous memory is named `anon` in cgroup v2 and `rss` in v1. Only one of the two is present. */
 	size_t anonymous = statistic(text, "\nanon ") + statistic(text, "\nrss ");
-	return anonymous + (shared > buffers ? shared : buffers);
+	/* Each backend has its own page tables for the shared buffers. Only cgroup v2 reports them. */
+	return anonymous + statistic(text, "\npagetables ") + (shared > buffers ? shared : buffers);
 }
 
 static bool has_room(size_t limit, const char *stat_path, size_t own)

@@ -2,12 +2,13 @@
 import type { ComputeSpec } from '../../api/control.ts';
 import { type PgSettings, settingsForVersion } from '../../api/settings/endpoint-settings.ts';
 import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
+import { TUNING_CLUSTER_VERSION } from '../../api/settings/shared-buffers.ts';
 import { StrataError } from '../../base/errors.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import { runsAsProduction } from '../core/production.ts';
 import { db, lit } from '../metadata/query.ts';
-import { Settings } from '../metadata/settings.ts';
+import { clusterVersionObstacle, Settings } from '../metadata/settings.ts';
 import { homeOf, isPastCopy, servingShards } from '../metadata/shard-layouts.ts';
 import type { BranchRow, EndpointRow, Metadata, ProjectRow } from '../metadata/metadata.ts';
 import { isIsolatedByKey } from '../quotas/quota-records.ts';
@@ -88,7 +89,10 @@ export class ComputeSpecs {
       ...namesOf(endpoint),
       ...(shared === undefined ? {} : { replicaOf: namesOf(shared) }),
       pgSettings: this.pgSettings(project, endpoint),
-      ...(endpoint.size_cu === null ? {} : { greatestCu: endpoint.autoscaling_limit_max_cu }),
+      ...(endpoint.size_cu === null
+        ? {}
+        : { leastCu: endpoint.autoscaling_limit_min_cu, greatestCu: endpoint.autoscaling_limit_max_cu }),
+      ...(isTuned(metadata, branch) && { isTuned: true }),
       ...this.#shardOf(project, branch),
     };
   }
@@ -226,6 +230,11 @@ export class ComputeSpecs {
     const owner = { name: row.role_name, scramVerifier: row.scram_verifier };
     return { adoption: { owner, ...sourceStateOf(this.#context, branch) } };
   }
+}
+
+function isTuned(metadata: Metadata, branch: BranchRow): boolean {
+  const { kind } = homeOf(metadata, branch) ?? branch;
+  return kind === 'branch' && clusterVersionObstacle(metadata, TUNING_CLUSTER_VERSION) === undefined;
 }
 
 function unlessDeleted<Row extends BranchRow | ProjectRow>(row: Row | undefined): Row | undefined {

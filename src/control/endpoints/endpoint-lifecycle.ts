@@ -191,7 +191,8 @@ export class EndpointLifecycle {
   async #applySize(endpointId: string, reason?: string): Promise<void> {
     const row = this.#records.row(endpointId);
     const sizeCu = row?.size_cu ?? undefined;
-    await this.sizes?.resize(endpointId, sizeCu, reason, sizeCu && row?.autoscaling_limit_max_cu);
+    const { autoscaling_limit_max_cu: greatestCu, autoscaling_limit_min_cu: leastCu } = (sizeCu && row) || {};
+    await this.sizes?.resize(endpointId, sizeCu, reason, greatestCu, leastCu);
   }
 
   /** Applies a changed quota to the endpoints that it covers. Computes beyond a lowered count keep running. */

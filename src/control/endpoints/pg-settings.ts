@@ -2,20 +2,32 @@
  * Validates and combines the `pg_settings` of API requests. An endpoint's own `settings` override the project's
  * `default_endpoint_settings`.
  */
+import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
 import { ENDPOINT_SETTINGS, type PgSettings, SETTING_LIMITS } from '../../api/settings/endpoint-settings.ts';
 import { READ_ONLY_SETTINGS } from '../../api/settings/read-only-settings.ts';
+import {
+  BASE_BUFFERS_BYTES,
+  BUFFERS_BYTES_MIN,
+  BUFFERS_SHARE_MAX,
+  parseBuffers,
+  TUNING_CLUSTER_VERSION,
+} from '../../api/settings/shared-buffers.ts';
 import { StrataError } from '../../base/errors.ts';
+import { formatBytes } from '../../base/format.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { EndpointRow, ProjectRow } from '../metadata/metadata.ts';
+import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { type SizeLimits, sizeLimits, type SizeOptions } from './compute-size.ts';
 
 /**
  * Returns `settings` with its `pg_settings` validated and normalized. Throws `bad-request` with the parameter's name
  * and, if there is one, another way to set it.
  */
 async function checkPgSettings<T extends object>(
-  { computeAdmin }: ControlContext,
+  context: ControlContext,
   pgVersion: number,
   settings: T | undefined,
+  size?: SizeLimits,
 ): Promise<T | undefined> {
   const asked = (settings as { readonly pg_settings?: unknown } | undefined)?.pg_settings ?? undefined;
   if (settings === undefined || asked === undefined) return settings;
@@ -28,8 +40,38 @@ async function checkPgSettings<T extends object>(
   const checked = Object.fromEntries(
     Object.entries(asked as object).map(([name, value]) => [name, textOf(name, value)]),
   );
-  await computeAdmin.checkSettings(pgVersion, checked);
+  const { shared_buffers: buffers } = checked;
+  if (buffers !== undefined) await checkBuffers(context, buffers, size?.autoscaling_limit_min_cu);
+  await context.computeAdmin.checkSettings(pgVersion, checked);
   return { ...settings, pg_settings: checked };
+}
+
+/** `leastCu` is the endpoint's minimum size. The agent lowers a value that no longer fits when a compute starts. */
+async function checkBuffers(
+  { metadata, computes }: ControlContext,
+  text: string,
+  leastCu: number | undefined,
+): Promise<void> {
+  const obstacle = clusterVersionObstacle(metadata, TUNING_CLUSTER_VERSION);
+  if (obstacle !== undefined) throw new StrataError('conflict', `cannot set shared_buffers, because ${obstacle}`);
+  const bytes = parseBuffers(text);
+  if (bytes === undefined || bytes < BUFFERS_BYTES_MIN) {
+    const form = `a size of at least ${formatBytes(BUFFERS_BYTES_MIN)}, such as 512MB or 4GB`;
+    throw new StrataError('bad-request', `shared_buffers must be ${form}, not ${text}`);
+  }
+  const assertFits = (memoryBytes: number, what: string, advice: string): void => {
+    const bytesMax = Math.max(BASE_BUFFERS_BYTES, memoryBytes * BUFFERS_SHARE_MAX);
+    if (bytes <= bytesMax) return;
+    const problem = `shared_buffers can be at most ${Math.floor(bytesMax / 2 ** 20)}MB, half of ${what}, not ${text}`;
+    throw new StrataError('bad-request', `${problem}: choose a lower value, or ${advice}`);
+  };
+  if (leastCu !== undefined)
+    assertFits(leastCu * BYTES_PER_CU, `the minimum size of ${leastCu} CU`, 'raise the size with --cu');
+  const memory = await computes.memory();
+  const limits = (memory.hosts ?? [memory]).map(({ limitBytes }) => limitBytes);
+  // The limit of a pod changes with its endpoint's size.
+  if (memory.isElastic !== true && limits.length > 0)
+    assertFits(Math.max(...limits), "the host's memory for computes", 'use a host with more memory');
 }
 
 function textOf(name: string, value: unknown): string {
@@ -59,13 +101,14 @@ function textOf(name: string, value: unknown): string {
   return text;
 }
 
-/** Validates and normalizes the `pg_settings` in an endpoint's options. */
-export async function withPgSettings<T extends { readonly settings?: object }>(
+/** Validates and normalizes the `pg_settings` in an endpoint's options. `knownSize` is the size that it has so far. */
+export async function withPgSettings<T extends SizeOptions & { readonly settings?: object }>(
   context: ControlContext,
   pgVersion: number,
   options: T,
+  knownSize?: SizeOptions,
 ): Promise<T> {
-  const settings = await checkPgSettings(context, pgVersion, options.settings);
+  const settings = await checkPgSettings(context, pgVersion, options.settings, sizeLimits(options, knownSize));
   return settings === undefined ? options : { ...options, settings };
 }
 

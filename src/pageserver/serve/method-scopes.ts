@@ -15,6 +15,7 @@ const SCOPES = {
   standbyStart: TIMELINE_READERS,
   basebackup: TIMELINE_READERS,
   chooseBase: TIMELINE_READERS,
+  dataSize: TIMELINE_READERS,
   leaseLsn: TIMELINE_READERS,
   releaseLsn: TIMELINE_READERS,
   createTimeline: CONTROL,

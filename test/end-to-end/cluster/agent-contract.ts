@@ -103,6 +103,7 @@ async function checkContract(agent: Agent, local: LocalAgent, spec: ComputeSpec)
   }
   for (const refusal of [{ message: 'no', hint: 'wait' }, null]) await computes.refuseWrites(id, refusal);
   assert.equal(await computes.localBytes(id), 0);
+  assert.deepEqual((await computes.tunedSettings(id))![0], { name: 'shared_buffers', value: '128MB', source: 'host' });
   assert.equal(await computes.configure(id, { max_connections: '77' }), true);
   await assert.rejects(computeAdmin.changeCatalog(id, { kind: 'create-role', role: first.role }), { code: 'conflict' });
   await computeAdmin.changeCatalog(id, { kind: 'create-role', role: { name: 'reader', scramVerifier: '' } });

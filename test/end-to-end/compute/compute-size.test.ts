@@ -92,6 +92,7 @@ describe("a compute's CPU and memory are limited to its size, which can change",
     { skip: unlessAll },
     async (context) => {
       await platform.start();
+      await setSize('0.25'); // A larger size would give the compute buffers that raise the limits below.
       const client = await platform.connect();
       const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
       const { size_refusal: refusal } = await setSize('0.5');

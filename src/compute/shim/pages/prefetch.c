@@ -23,8 +23,6 @@
 #define FETCH "LOAD 'strata: fetch "
 #define LIST_BUFFERS "LOAD 'strata: list buffers'"
 #define STAMP_BUFFERS "LOAD 'strata: stamp dirty buffers'"
-/* A new branch or replica prefetches at most 128 MB, however many buffers the primary has. */
-#define LISTED_PAGES 16384
 
 static ProcessUtility_hook_type next;
 
@@ -80,7 +78,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	if (is_command && strncmp(query, FETCH, strlen(FETCH)) == 0)
 		fetch(query + strlen(FETCH));
 	else if (is_command && strcmp(query, LIST_BUFFERS) == 0)
-		warm_save(LISTED_PAGES);
+		warm_save();
 	else if (is_command && strcmp(query, STAMP_BUFFERS) == 0)
 		stamps_note_dirty_buffers();
 	else

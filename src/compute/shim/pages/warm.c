@@ -24,6 +24,8 @@
 
 #define LIST "warm-pages"
 #define MAX_RUNS 4096
+/* The list covers at most 128 MB, however large the buffers are, because every new branch prefetches it. */
+#define MAX_PAGES 16384
 /* Gaps of up to this many pages between used pages are fetched too, which costs less than another request. */
 #define MAX_GAP 3
 /* Pages per prewarm request. It is small, so that sessions that need other pages do not wait long. */
@@ -87,7 +89,7 @@ static void write_run(FILE *list, const struct page *first, uint32_t count)
 	fprintf(list, " %u %u\n", first->block % map->blocks_per_segment, count);
 }
 
-void warm_save(size_t most)
+void warm_save(void)
 {
 	if (&BufferDescriptors == NULL || &NBuffers == NULL || BufferDescriptors == NULL)
 		return;
@@ -96,8 +98,8 @@ void warm_save(size_t most)
 	FILE *list = pages == MAP_FAILED ? NULL : real.fopen(LIST, "w");
 	if (list != NULL) {
 		size_t count = find_pages(pages);
-		if (count > most)
-			count = keep_most_used(pages, count, most);
+		if (count > MAX_PAGES)
+			count = keep_most_used(pages, count, MAX_PAGES);
 		qsort(pages, count, sizeof *pages, compare);
 		for (size_t i = 0, next, runs = 0; i < count && runs < MAX_RUNS; i = next, runs++) {
 			for (next = i + 1; next < count; next++) {
@@ -117,7 +119,7 @@ void warm_save(size_t most)
 void warm_before_rename(const char *to)
 {
 	if (strcmp(to, "pg_stat/pgstat.stat") == 0)
-		warm_save(SIZE_MAX);
+		warm_save();
 }
 
 /*

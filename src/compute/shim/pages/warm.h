@@ -2,10 +2,8 @@
 #ifndef STRATA_SHIM_WARM_H
 #define STRATA_SHIM_WARM_H
 
-#include <stddef.h>
-
-/* Writes the list of the pages in shared buffers, up to `most` of the most used ones. */
-void warm_save(size_t most);
+/* Writes the list of the most used pages in shared buffers. */
+void warm_save(void);
 /*
  * Call before renaming a file to `to`. If this is Postgres' last rename during shutdown, saves the list of pages in
  * shared buffers for prewarming.

@@ -1,6 +1,7 @@
 /** API routes for endpoints. */
 import type { Endpoint } from '../../../api/v2/endpoints.ts';
 import { StrataError } from '../../../base/errors.ts';
+import { within } from '../../../base/time-limit.ts';
 import { assertWithinSandbox } from '../../access/sandbox-limits.ts';
 import type { Control } from '../../control.ts';
 import { assertSizeAllowed } from '../../quotas/compute-quotas.ts';
@@ -11,6 +12,8 @@ import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { EndpointRow, Metadata } from '../../metadata/metadata.ts';
 import { branchesWithLayouts, homeOf, retainedShards, shardNameOf } from '../../metadata/shard-layouts.ts';
+
+const SETTINGS_TIMEOUT_MS = 2_000;
 
 export function registerEndpoints({ serve, show, control }: ApiScope): void {
   const { projects, branches, endpoints, context } = control;
@@ -53,8 +56,10 @@ export function registerEndpoints({ serve, show, control }: ApiScope): void {
   });
 
   serve('GET /projects/:project/endpoints/:endpoint', async ({ params }) => {
-    const [endpoint] = await withLag(control, [endpoints.records.get(params.project, params.endpoint)]);
-    return { endpoint: endpoint! };
+    const row = endpoints.records.get(params.project, params.endpoint);
+    const asking = within(SETTINGS_TIMEOUT_MS, context.computes.tunedSettings(row.id)).catch(() => undefined);
+    const [[endpoint], settings] = await Promise.all([withLag(control, [row]), asking]);
+    return { endpoint: { ...endpoint!, ...(settings?.length && { compute_settings: settings }) } };
   });
 
   serve('PATCH /projects/:project/endpoints/:endpoint', async ({ params, body }) => {
@@ -70,7 +75,7 @@ export function registerEndpoints({ serve, show, control }: ApiScope): void {
     }
     const home = homeOf(context.metadata, context.metadata.byId('branches', row.branch_id)!)!;
     assertSizeAllowed(context.metadata, home, sizeLimits(options)?.autoscaling_limit_max_cu);
-    const checked = await withPgSettings(context, home.pg_version, options);
+    const checked = await withPgSettings(context, home.pg_version, options, row.size_cu === null ? {} : row);
     const change = endpoints.lifecycle.update(project, endpoint, checked);
     if (hasSizeOptions(options)) await endpoints.lifecycle.resize(endpoint);
     if (checked.settings === undefined) return changed(change);

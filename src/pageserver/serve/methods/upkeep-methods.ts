@@ -1,7 +1,7 @@
 /** The RPC methods for leases, retention, garbage collection, sizes and repairs. */
 import { basename } from 'node:path';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
-import type { LsnLease, LostObject, ObjectStoreStatus, TimelineSizes } from '../../../api/pageserver.ts';
+import type { DataSize, LsnLease, LostObject, ObjectStoreStatus, TimelineSizes } from '../../../api/pageserver.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { RpcContext, RpcReply } from '../../../base/net/rpc.ts';
 import { LayerCorruptError } from '../../layers/block.ts';
@@ -49,6 +49,14 @@ export function upkeepMethods({ timelines, remote, log, repairing }: MethodConte
       for (const timeline of own) await timeline.flush();
       await garbage.run(own, true);
       return { result: {} };
+    },
+
+    async dataSize({ timelineId }: TimelineParams): Promise<RpcReply> {
+      const timeline = timelines.get(timelineId);
+      const lsn = timeline.lastRecordLsn;
+      const { logicalBytes } = await repairing(() => sizes.of(timeline, 0, true));
+      const result: DataSize = { bytes: logicalBytes, lsn };
+      return { result };
     },
 
     async storageSizes(

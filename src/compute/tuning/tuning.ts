@@ -1,0 +1,153 @@
+/**
+ * The memory settings of one compute, and their origins. Shared buffers, the WAL size and the number of worker
+ * processes are fixed at the start. The others follow a change of the size limits, with a reload.
+ */
+import type { ComputeSpec } from '../../api/control.ts';
+import { MIN_CU } from '../../api/settings/compute-sizes.ts';
+import type { PgSettings, TunedSetting } from '../../api/settings/endpoint-settings.ts';
+import { BASE_BUFFERS_BYTES, parseBuffers } from '../../api/settings/shared-buffers.ts';
+import { formatBytes } from '../../base/format.ts';
+import {
+  cacheBytesOf,
+  type Demand,
+  grantedBuffers,
+  type Host,
+  maintenanceBytesOf,
+  type Occupancy,
+  type SizeRange,
+  walBytesOf,
+  wantedBuffers,
+  workersOf,
+} from './tuning-decision.ts';
+
+export interface TuningHost {
+  describe(spec: ComputeSpec): Host;
+  /** Leaves out what `tuning` itself holds. */
+  occupancy(tuning: Tuning): Occupancy;
+}
+
+interface Start {
+  readonly demand: Demand;
+  readonly host: Host;
+  readonly buffersBytes: number;
+}
+
+export class Tuning {
+  readonly spec: ComputeSpec;
+  isProduction: boolean;
+  readonly #host: TuningHost;
+  readonly #isForTests: boolean;
+  #size: SizeRange | undefined;
+  #start: Start | undefined;
+
+  /** A platform for tests keeps its small settings, unless a user sets `shared_buffers`. */
+  constructor(spec: ComputeSpec, host: TuningHost, isForTests: boolean) {
+    this.spec = spec;
+    this.isProduction = spec.isProduction !== false;
+    this.#host = host;
+    this.#isForTests = isForTests;
+    this.#size = sizeRangeOf(spec.leastCu, spec.greatestCu);
+  }
+
+  /** Whether the size of the branch's data can matter, at this start or a later one. */
+  get followsData(): boolean {
+    return this.spec.isTuned === true && !this.#isForTests;
+  }
+
+  get buffersBytes(): number {
+    return this.#start?.buffersBytes ?? BASE_BUFFERS_BYTES;
+  }
+
+  /** Chooses the shared buffers, which count against the host's budget from now on. Replaces an earlier choice. */
+  begin(dataBytes: number): void {
+    const chosenBytes = this.spec.isTuned && parseBuffers(this.spec.pgSettings?.['shared_buffers']);
+    if (this.#isForTests && chosenBytes === undefined) return;
+    const demand = { size: this.#size, isProduction: this.isProduction && this.followsData, chosenBytes, dataBytes };
+    const host = this.#host.describe(this.spec);
+    let buffersBytes = this.spec.isTuned ? wantedBuffers(demand) : BASE_BUFFERS_BYTES;
+    if (buffersBytes > BASE_BUFFERS_BYTES) buffersBytes = grantedBuffers(demand, host, this.#host.occupancy(this));
+    this.#start = { demand, host, buffersBytes };
+  }
+
+  /** Returns true if the new size limits change a setting. */
+  resize(leastCu: number | undefined, greatestCu: number | undefined): boolean {
+    const before = JSON.stringify(this.apply({}));
+    this.#size = sizeRangeOf(leastCu, greatestCu);
+    return JSON.stringify(this.apply({})) !== before;
+  }
+
+  /** Returns the settings to give to Postgres. Those of the endpoint win, but the buffers stay as they were granted. */
+  apply(own: PgSettings = {}): PgSettings {
+    const { shared_buffers: _, ...others } = own;
+    return { ...this.#derived(), ...others };
+  }
+
+  needsRestart(own: PgSettings): boolean {
+    return this.spec.isTuned === true && parseBuffers(own['shared_buffers']) !== this.#start?.demand.chosenBytes;
+  }
+
+  /** `dataBytes` is the present size of the branch's data, if it is known. */
+  describe(own: PgSettings, dataBytes: number | undefined): TunedSetting[] {
+    if (this.#start === undefined) return [];
+    const automatic = (size: SizeRange | undefined) => (size === undefined ? 'host' : 'size');
+    const { size: startSize } = this.#start.demand;
+    // A replica's number of worker processes depends on its primary.
+    const shown = Object.entries(this.#derived()).filter(
+      ([name]) => name !== 'max_worker_processes' || this.spec.readOnly === undefined,
+    );
+    return shown.map(([name, value]): TunedSetting => {
+      if (name === 'shared_buffers') return { name, value, ...this.#describeBuffers(this.#start!, dataBytes) };
+      if (own[name] !== undefined) return { name, value: own[name], source: 'user' };
+      if (name === 'max_wal_size') return { name, value, source: 'buffers' };
+      return { name, value, source: automatic(name === 'max_worker_processes' ? startSize : this.#size) };
+    });
+  }
+
+  #describeBuffers(
+    { demand, buffersBytes }: Start,
+    dataBytes = demand.dataBytes,
+  ): Pick<TunedSetting, 'source' | 'note'> {
+    if (this.spec.isTuned === undefined) return { source: 'host' };
+    const source = demand.chosenBytes === undefined ? (demand.size === undefined ? 'data' : 'size') : 'user';
+    const wantedBytes = wantedBuffers(demand);
+    const nextBytes = wantedBuffers({ ...demand, size: this.#size, isProduction: this.isProduction, dataBytes });
+    // Data always grows a little, which is no reason for a restart.
+    const isDue = source === 'data' && !this.#size ? nextBytes >= 2 * wantedBytes : nextBytes !== wantedBytes;
+    if (isDue) return { source, note: `changes to ${formatMemory(nextBytes)} at the next start, if the host has room` };
+    if (buffersBytes < wantedBytes)
+      return { source, note: `the host had no room for ${formatMemory(wantedBytes)} at the start` };
+    if (wantedBytes < (demand.chosenBytes ?? 0))
+      return { source, note: `${formatBytes(demand.chosenBytes!)} is more than half of the minimum size` };
+    return { source };
+  }
+
+  #derived(): PgSettings {
+    if (this.#start === undefined) return {};
+    const { demand, host, buffersBytes } = this.#start;
+    const current = { ...demand, size: this.#size };
+    // A replica of an earlier release could not follow a primary with more worker processes.
+    const { all } = workersOf(demand, this.spec.isTuned ? host : { ...host, cpuCount: 1 });
+    const { parallel, each } = workersOf(current, host);
+    return {
+      shared_buffers: formatMemory(buffersBytes),
+      maintenance_work_mem: formatMemory(maintenanceBytesOf(current, host)),
+      effective_cache_size: formatMemory(cacheBytesOf(current, host)),
+      max_wal_size: formatMemory(walBytesOf(demand.isProduction ? buffersBytes : 0, host)),
+      max_worker_processes: String(all),
+      max_parallel_workers: String(Math.min(all, parallel)),
+      max_parallel_workers_per_gather: String(each),
+      max_parallel_maintenance_workers: String(each),
+    };
+  }
+}
+
+/** A control plane of an earlier release sends no minimum. */
+function sizeRangeOf(leastCu: number | undefined, greatestCu: number | undefined): SizeRange | undefined {
+  return greatestCu === undefined ? undefined : { leastCu: leastCu ?? MIN_CU, greatestCu };
+}
+
+/** Formats a size as SHOW does. */
+function formatMemory(bytes: number): string {
+  if (bytes % 2 ** 30 === 0) return `${bytes / 2 ** 30}GB`;
+  return bytes % 2 ** 20 === 0 ? `${bytes / 2 ** 20}MB` : `${bytes / 1024}kB`;
+}

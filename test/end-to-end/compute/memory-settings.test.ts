@@ -1,0 +1,129 @@
+/** Tests that a compute's memory settings follow its data, its size and its user, within the budget of the host. */
+import assert from 'node:assert/strict';
+import { readFileSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { after, before, test } from 'node:test';
+import type { Endpoint } from '../../../src/api/v2/endpoints.ts';
+import type { ComputeResources } from '../../../src/api/v2/monitoring.ts';
+import { cgroupOf } from '../../harness/cgroup.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+
+const MB = 1024 ** 2;
+
+let platform: TestPlatform;
+before(async () => (platform = await TestPlatform.start({ args: ['--compute-memory', '2GB'] })));
+after(() => platform.destroy());
+
+const endpoint = (name = 'main') => platform.cliJson<Endpoint>(['endpoints', 'get', name]);
+const buffersOf = async (name?: string) => (await endpoint(name)).compute_settings![0]!;
+const set = (...words: string[]) => platform.cli(['endpoints', 'set', ...words]);
+const suspend = (name = 'main') => platform.cli(['endpoints', 'suspend', name]);
+const buffers = (uri?: string) => platform.psql('SHOW shared_buffers', uri);
+
+async function reservedMegabytes(): Promise<number> {
+  return ((await platform.api('GET', '/compute_resources')).body as ComputeResources).memory.reserved_size / MB;
+}
+
+test('an endpoint without a size gets buffers for its data at the next start, and reserves them', async () => {
+  assert.equal(await buffers(), '128MB');
+  assert.equal(await reservedMegabytes(), 176);
+  // Each row fills a page, which gives 160 MB of data with little WAL.
+  await platform.psql(`CREATE TABLE wide WITH (fillfactor = 10, autovacuum_enabled = off) AS
+    SELECT repeat('x', 900) AS body FROM generate_series(1, 20000)`);
+  await waitUntil(async () => /^changes to 256MB at/.test((await buffersOf()).note ?? ''), 'the growth is shown');
+  await suspend();
+  assert.equal(await buffers(), '256MB');
+  assert.equal(await reservedMegabytes(), 312);
+  const { id, compute_settings: settings } = await endpoint();
+  assert.deepEqual(settings![0], { name: 'shared_buffers', value: '256MB', source: 'data' });
+  for (const { name, value } of settings!) assert.equal(await platform.psql(`SHOW ${name}`), value, name);
+
+  // An earlier release stored no size with its cache.
+  await suspend();
+  const mark = join(platform.dataDir, 'computes', id, 'cache.json');
+  writeFileSync(mark, JSON.stringify({ ...JSON.parse(readFileSync(mark, 'utf8')), dataSize: undefined }));
+  assert.equal(await buffers(), '256MB');
+});
+
+test('the list of pages to prefetch does not grow with the buffers', async () => {
+  await platform.psql(`CREATE EXTENSION pg_prewarm; SELECT pg_prewarm('wide')`);
+  const { dataDir } = platform.postmasters()[0]!;
+  await suspend();
+  const runs = readFileSync(join(dataDir, 'warm-pages'), 'utf8').trim().split('\n');
+  const pageCount = runs.reduce((sum, run) => sum + Number(run.split(' ')[2]), 0);
+  assert(pageCount >= 16_384 && pageCount < 18_000, String(pageCount));
+});
+
+test('a replica starts with buffers for its data, and with workers for a primary of any size', async () => {
+  const create = ['endpoints', 'create', 'main', '--read-only'];
+  const { connection_uri: uri } = await platform.cliJson<{ connection_uri: string }>(create);
+  assert.equal(await platform.psql('SHOW shared_buffers; SHOW max_worker_processes', uri), '256MB\n40');
+  const all = await platform.cliJson<Endpoint[]>(['endpoints', 'list']);
+  await platform.cli(['endpoints', 'delete', all.find(({ type }) => type === 'read_only')!.id, '--yes']);
+});
+
+test('a new size changes the buffers at the next start, and the other settings without a restart', async () => {
+  const shown = 'SHOW shared_buffers; SHOW maintenance_work_mem; SHOW effective_cache_size';
+  await set('main', '--cu', '0.5');
+  await suspend();
+  const session = await platform.connect();
+  assert.equal(await platform.psql(shown), '384MB\n128MB\n1536MB');
+  const { stdout } = await set('main', '--cu', '0.25');
+  assert.match(stdout, /^buffers +384MB \(from the compute size; changes to 128MB at the next start/m);
+  assert.equal(await platform.psql(shown), '384MB\n64MB\n768MB');
+  await set('main', 'maintenance_work_mem=100MB');
+  await set('main', '--cu', '0.5');
+  assert.equal(await platform.psql(shown), '384MB\n100MB\n1536MB');
+  assert.match((await platform.cli(['endpoints', 'get'])).stdout, /maintenance_work_mem = 100MB \(set by a user\)/);
+  await session.query('SELECT 1');
+  await session.end();
+});
+
+test('branches share a part of the budget, which does not count against production', async () => {
+  await suspend();
+  const granted: string[] = [];
+  for (const name of ['a', 'b']) {
+    await platform.cli(['branches', 'create', name]);
+    await set(name, '--cu', '4');
+    await suspend(name);
+    granted.push(await buffers((await platform.cli(['connection-string', name])).stdout.trim()));
+  }
+  assert.deepEqual(granted, ['256MB', '160MB']);
+  assert.equal((await buffersOf('b')).note, 'the host had no room for 3968MB at the start');
+  await set('main', '--cu', '4');
+  assert.equal(await buffers(), '672MB');
+  for (const name of ['a', 'b']) await suspend(name);
+});
+
+test('a size that is lowered below the buffers leaves memory for queries', async (context) => {
+  await set('main', '--cu', '0.25');
+  const { size_refusal: refusal } = await endpoint();
+  if (refusal !== undefined) return context.skip(refusal);
+  const group = cgroupOf(platform.postmasters()[0]!.pid);
+  assert.equal(group.limits().bytes, group.held((672 + 512) * MB));
+  group.liftCpuLimit();
+  assert.equal(
+    await platform.psql(`SELECT length(repeat(repeat('x', 1000), 300000 + 0 * pg_backend_pid()))`),
+    '300000000',
+  );
+});
+
+test('a user sets shared_buffers within the size and the host, which restarts the endpoint', async () => {
+  const rejects = (stderr: RegExp, ...words: string[]) => assert.rejects(set('main', ...words), { stderr });
+  await rejects(/at most 512MB, half of the minimum size of 0.25 CU, not 1GB/, 'shared_buffers=1GB');
+  await rejects(
+    /at most 1024MB, half of the host's memory for computes, not 1TB/,
+    'shared_buffers=1TB',
+    '--cu',
+    'none',
+  );
+  for (const value of ['lots', '512']) await rejects(/must be a size of at least 16 MB/, `shared_buffers=${value}`);
+  const { stderr } = await set('main', 'shared_buffers=200MB', '--cu', 'none');
+  assert.match(stderr, /the endpoint was restarted; it is now 200MB \(set by a user\)/);
+  assert.equal(await buffers(), '200MB');
+  const [postmaster] = platform.postmasters();
+  await set('main', 'work_mem=8MB');
+  assert.deepEqual(platform.postmasters(), [postmaster]);
+  await set('main', 'shared_buffers=default');
+  assert.equal(await buffers(), '256MB');
+});
