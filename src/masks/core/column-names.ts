@@ -62,7 +62,7 @@ export const SENSITIVE_TABLE = having(`${SENSITIVE_WORDS} patient clinical lab_r
 
 /** Matches the last word of a name that describes a value, as in `phone_verified`, instead of being that value. */
 export const ABOUT_A_VALUE = ending(`count type kind format enabled verified confirmed required visible visibility
-  length size limit attempt version algorithm scheme method provider`);
+  length size limit attempt version algo algorithm scheme method provider`);
 
 export const STATE = ending('status state type kind');
 

@@ -30,6 +30,8 @@ const CONSTANT = /^(?:'([^']*(?:''[^']*)*)'::[^'()|]+(?:\([\d,]+\)[^'()|]*)?|(\d
 const STRING = /'([^']*(?:''[^']*)*)'(?!')/g;
 /** Matches e-mail addresses and long numbers, which may also stand in comments and patterns. */
 const UNQUOTED = /(?<![\w.+-])[\w.+-]+@[\w-]+(?:\.[\w-]+)+|\d+/g;
+/** Zeros identify nobody, and a default of zeros can be its own mask. */
+const ZEROS = /^0+$/;
 const UNSEARCHED_TYPES = ['json', 'jsonb', 'bytea', 'bool'];
 const NAMING_KINDS: readonly string[] = PLAUSIBLE_KINDS.filter((kind) => kind !== 'text');
 const DECLARATION = /^(?:TABLE|TYPE|DOMAIN|DEFAULT|CHECK CONSTRAINT)$/;
@@ -217,7 +219,9 @@ function textsOf({ kind, definition }: Pick<Entry, 'kind' | 'definition'>): stri
     ...(/^(?:FUNCTION|PROCEDURE)$/.test(kind) ? sql.split("'").filter((text) => !text.includes('\n')) : []),
     ...(sql.match(UNQUOTED) ?? []),
   ];
-  return [...new Set(texts)].filter((text) => isTelling(text) && text.length <= TEXT_LENGTH_MAX && !isCommon(text));
+  return [...new Set(texts)].filter(
+    (text) => isTelling(text) && text.length <= TEXT_LENGTH_MAX && !isCommon(text) && !ZEROS.test(text),
+  );
 }
 
 function isReviewed({ rules }: DatabasePlan, entry: Entry): boolean {

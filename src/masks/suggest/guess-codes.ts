@@ -44,6 +44,11 @@ const STANDARDS: readonly (readonly [string, RegExp, string])[] = [
   ],
   ['colours', names.having('colou?r'), '^#?([0-9A-Fa-f]{3}){1,2}$'],
   ['version numbers', names.ending('version'), '^v?[0-9]{1,4}([.][0-9]{1,4}){0,2}$'],
+  [
+    'hash algorithms',
+    names.having('(hash|password|digest)_(algo|algorithm|scheme)'),
+    '^(argon2(id|i|d)?|bcrypt|scrypt|pbkdf2|md5|sha-?[0-9]{1,3})([$:_-](sha[0-9]{1,3}|[0-9]{1,7})){0,6}$',
+  ],
   ['file extensions', names.ending('extension ext'), '^[.]?[a-z][a-z0-9]{1,3}$'],
 ];
 

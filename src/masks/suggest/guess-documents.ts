@@ -28,7 +28,8 @@ const WORD_LIST = '^\\[("[a-z][a-z_.:*-]*",? ?)*\\]$';
 
 /** Returns the format that the sampled values of a text column have. */
 export function formatOf(values: readonly string[]): Format | undefined {
-  return (['json', 'yaml'] as const).find((format) => shareOf(values, (value) => STARTS[format].test(value)) >= 0.5);
+  const filled = values.filter((value) => value !== 'null');
+  return (['json', 'yaml'] as const).find((format) => shareOf(filled, (value) => STARTS[format].test(value)) >= 0.5);
 }
 
 export function guessDocument(subject: Subject, format: Format): Guess {

@@ -4,7 +4,7 @@ import { blanks, hasPersonalName, isPersonalAttribute } from './attributes.ts';
 import { guessNumericKey } from './guess-keys.ts';
 import { isConstrained, KEPT_SWITCH, keptInDoubt, oneValue } from './replacements.ts';
 import { isCardNumber, isCoordinate, isLongNumber, isRecentUnixTime, shareOf } from './sampled-values.ts';
-import { type Guess, HASH, KEPT, type Subject } from './subject.ts';
+import { type Guess, HASH, KEEP, KEPT, type Subject } from './subject.ts';
 import { isSoftwareName, isSwitchName, separated, stemOf } from './vocabulary.ts';
 
 /** The last words of the numbers that can have any number of digits. */
@@ -20,9 +20,11 @@ const TIME = names.having(`at on time timestamp ts date ms millis unix epoch utc
 /** The codes of an application, which are also the usual names of a grade or a finding. */
 const GRADE = names.ending('level stage severity phase frequency class');
 /** Matches the software words that stand for whatever a person has entered. */
-const ENTRY = names.having('value result rate response choice option vote data number');
+const ENTRY = names.having('value result rate rating response choice option vote data number');
 const CALENDAR = /(^.?|_)(year|month|week)$/;
-const KEY = /(^|_)(id|pk)s?$|_(by|from)$/;
+const KEY = /(^|_)(u?id|pk)s?$|_(by|from)$/;
+/** Matches the names of the ends of a link, and of a row among its versions. */
+const POINTER = /^(from|to|source|target|origin|latest|previous|next|head|rev)$/;
 
 export function guessNumber(subject: Subject): Guess {
   const { words, values, role, column, isLinked } = subject;
@@ -62,6 +64,13 @@ export function guessNumber(subject: Subject): Guess {
   if (isStructural(subject)) return GRADE.test(words) ? keptInDoubt('a number with this name') : KEPT;
   const isInteger = column.baseType.startsWith('int') && !column.isArray;
   if (isInteger && isBareReference(subject)) return guessNumericKey(subject);
+  if (isInteger && subject.sharedKeys.has(words) && isSwitchName(words) && !ENTRY.test(separated(words))) {
+    return { rules: [KEEP], reason: 'a key, because several tables have it in an index' };
+  }
+  if (isInteger && isPointer(subject)) {
+    const reason = 'kept, because it seems to be the key of another row; mask it if it describes a person';
+    return { rules: [KEEP], reason, risk: 'exposure' };
+  }
   if (isInteger && values.every((value) => /^-?\d$/.test(value))) {
     if (isSwitchName(words) && !ENTRY.test(separated(words))) {
       const isFlag = values.length > 0 ? values.every((value) => Number(value) <= 1) : column.baseType === 'int2';
@@ -80,6 +89,12 @@ function isBareReference({ words, role, vocabulary, isIndexed }: Subject): boole
   if (stemOf(last) === stemOf(role.words.split('_').at(-1)!) || ENTRY.test(last)) return false;
   if (!isSoftwareName(words) && !isIndexed) return false;
   return last === 'parent' || names.ACTOR.test(words) || vocabulary.namesTable(`${last}_id`);
+}
+
+/** An attribute with such a name, as a person's `origin`, is in a table of people, or repeats without an index. */
+function isPointer({ words, role, values, cells, isIndexed }: Subject): boolean {
+  if (!POINTER.test(words) || role.isOfPeople || hasPersonalName(role)) return false;
+  return isIndexed || (values.length >= 10 && values.length >= 0.8 * cells.length && !/^(from|to)$/.test(words));
 }
 
 /** Returns true if the whole name is that of a counter, a position, a size, a price or a code. */

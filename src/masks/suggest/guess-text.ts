@@ -10,6 +10,7 @@ import { hasSensitiveValue, kindOfValues, shareOf } from './sampled-values.ts';
 import { constant, type Guess, HASH, KEEP, NULL, SCRAMBLE, seedRisk, type Subject, TEXT } from './subject.ts';
 
 const LOOKUP_ROWS_MAX = 300;
+const PHP_ARRAY = /^a:\d+:\{/;
 const DEVELOPMENT_PASSWORD = { kind: 'password', value: 'development' } as const;
 
 export function guessText(subject: Subject): Guess {
@@ -34,17 +35,23 @@ export function guessText(subject: Subject): Guess {
     return { rules: settingRules(subject), reason, risk: seedRisk(subject) };
   }
   if (format !== undefined && !column.isArray) return guessDocument(subject, format);
+  if (!column.isArray && shareOf(values, (value) => PHP_ARRAY.test(value)) >= 0.5) {
+    const reason = 'serialized PHP, which no mask keeps readable, so all rows get an empty array';
+    return { rules: [constant('a:0:{}'), HASH], reason, risk: 'application' };
+  }
   const isPerson = role.isOfPeople || !names.CODE.test(words);
   const kind = kindOfValues(values) ?? (isPerson ? names.kindOfName(role.words, words) : undefined);
   // An application may parse a path where a name suggests a URL.
   if (kind === 'url' && values.length > 0 && kindOfValues(values) !== 'url') return { rules: [HASH] };
+  // Login names with spaces have a spelling of their own, which `hash` keeps.
+  if (kind === 'username' && column.isUnique && values.some((value) => value.includes(' '))) return { rules: [HASH] };
   if (kind !== undefined) return { rules: [{ kind }, HASH] };
   if (!isAbout && (names.PERSONAL_NUMBER.test(words) || names.POSITION.test(words))) return { rules: [HASH] };
   if (names.PERSONAL_DATE.test(words)) return { rules: [SCRAMBLE, HASH] };
   // `hash` keeps the format of slugs, paths and file names. Filler words would add spaces.
   const isWord = values.length === 0 ? names.IDENTIFIER.test(words) : !values.some((value) => /\s/.test(value));
   const isProse = names.FREE_TEXT.test(words) || words.endsWith('name');
-  const isTyped = shareOf(values, (value) => /^(-?[\d.]+|\d{4}-\d\d-\d\d([ T].*)?)$/.test(value)) === 1;
+  const isTyped = shareOf(values, (value) => /^(null|true|false|-?[\d.]+|\d{4}-\d\d-\d\d([ T].*)?)$/.test(value)) === 1;
   const masks: MaskRule[] = isWord ? [HASH] : isProse || values.length > 0 ? [TEXT, HASH] : [SCRAMBLE, HASH];
   if (isTyped && !names.IDENTIFIER.test(words) && !column.isUnique) masks.unshift(SCRAMBLE);
   const isShort = values.length <= 50 && !names.FREE_TEXT.test(words);

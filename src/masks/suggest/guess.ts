@@ -14,6 +14,7 @@ import { guessText } from './guess-text.ts';
 import { isConstrained, KEPT_SWITCH, keptInDoubt, oneValue } from './replacements.ts';
 import { hasPersonalPart, hasSensitiveValue, isEarlyDate, shareOf } from './sampled-values.ts';
 import { type Guess, HASH, KEEP, KEPT, NUMBER_TYPE, SHIFT, type Subject, TEXT_TYPE, TIME_TYPE } from './subject.ts';
+import { withoutPrefix } from './table-roles.ts';
 import { isSoftwareName, isSwitchName } from './vocabulary.ts';
 
 const PLAIN_TYPE = /^(time|timetz|interval|bit|varbit|oid|xid8?|pg_lsn|reg\w+|\w+range)$/;
@@ -21,7 +22,7 @@ const SYSTEM_TYPE = /^(oid|xid8?|pg_lsn|reg\w+)$/;
 
 export function guess(named: Subject): Guess {
   const { column, role, labels } = named;
-  const words = TEXT_TYPE.test(column.baseType) ? named.words : named.words.slice(role.prefix.length);
+  const words = TEXT_TYPE.test(column.baseType) ? named.words : withoutPrefix(named.words, role.prefix);
   const subject = { ...named, words };
   const { baseType: type } = column;
   const ofTool = role.isMigrations ? guessMigration(named) : undefined;

@@ -14,6 +14,8 @@ export interface Subject extends ColumnEvidence {
   readonly isLinked: boolean;
   readonly rowCount: number;
   readonly vocabulary: Vocabulary;
+  /** The names of the integers that seem to be a key of several tables. */
+  readonly sharedKeys: ReadonlySet<string>;
   /** True if the masked branch will keep the values that a reference has. */
   readonly hasReference: boolean;
 }

@@ -292,6 +292,38 @@ test('the draft keeps the conventions of other frameworks working', async () => 
   assert.deepEqual(await copy.inCopy(text), [[true, '(1,17,250)']]);
 });
 
+test('the draft finds keys without foreign keys, but keeps no attribute that is named like one', async () => {
+  const { fill, unchanged, decisions } = await drafted(`${USERS};
+    CREATE TABLE documents (id int, shop int, uid int, owner_uid bigint, latest int, origin int, "to" int, card int);
+    CREATE TABLE folders (id int, user_id int, shop int, "from" int, value int, rating int);
+    CREATE TABLE labels (lab_id int, lab_shop int, lab_value int, lab_rating int);
+    CREATE TABLE staff (id int, origin int, value int, rating int);
+    CREATE INDEX ON documents (shop, card); CREATE INDEX ON folders (shop, "from", value, rating);
+    CREATE UNIQUE INDEX ON labels (lab_shop, lab_value, lab_rating); CREATE INDEX ON staff (origin, value, rating);
+    INSERT INTO documents SELECT id, 40 + id % 3, id, 7391552846, 100 + id, 276 + id % 2, 5000 + id, 4242 FROM users;
+    INSERT INTO folders SELECT id, id, 40, 100 + id % 2, 8675319, 77 FROM users;
+    INSERT INTO staff SELECT id, 100 + id, 8675319, 77 FROM users`);
+  await fill();
+  assert.deepEqual(await unchanged('documents'), ['id', 'shop', 'uid', 'latest']);
+  assert.deepEqual(await unchanged('folders'), ['id', 'user_id', 'shop', 'from']);
+  assert.deepEqual(await unchanged('staff'), ['id']);
+  assert(decisions.includes('documents.latest exposure') && decisions.includes('folders.from exposure'));
+});
+
+test('the draft leaves serialized values, login names and hash algorithms readable', async () => {
+  const { copy, fill } = await drafted(`
+    CREATE TABLE users (login text UNIQUE, hash_algo text, options text, files text, tags text,
+      stamp varchar(17) NOT NULL DEFAULT '00000000000000000');
+    INSERT INTO users VALUES ('Ada Zqxj', 'pbkdf2$50000$50', 'a:1:{i:0;s:4:"zqxj";}', 'null', '["zqxj"]'),
+      ('Jon Zqxj', 'zqxj', 'a:0:{}', 'null', 'null');
+    CREATE TABLE pagecache (keyname text, value bytea); INSERT INTO pagecache VALUES ('zqxj', 'zqxj')`);
+  await fill();
+  assert.doesNotMatch((await servers.target.dump(copy.database)).join('\n'), /zqxj/i);
+  const text = `SELECT login ~ '^[A-Z][a-z]{2} [A-Z][a-z]{3}$', hash_algo, options, files, json_typeof(tags::json),
+    (SELECT count(*)::int FROM pagecache) FROM users WHERE tags <> 'null'`;
+  assert.deepEqual(await copy.inCopy(text), [[true, 'pbkdf2$50000$50', 'a:0:{}', 'null', 'array', 0]]);
+});
+
 test('the draft masks the values of hstore, and keeps its known keys', async () => {
   const { copy, fill } = await drafted(`CREATE EXTENSION hstore; CREATE TABLE users (id int, details hstore);
     INSERT INTO users VALUES (1, 'title => Zqxj, phone => 7391552846, note => NULL')`);

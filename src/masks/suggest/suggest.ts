@@ -19,7 +19,15 @@ import { recordsSteps } from './guess-migrations.ts';
 import { alignJoined, type Drafted, joinedTables, keepFittingKeys, SKETCH_SIZE, sketchOf } from './joins.ts';
 import { fitPartitions } from './partition-keys.ts';
 import { NULL, NUMBER_TYPE, SHIFT, type Subject, TIME_TYPE } from './subject.ts';
-import { hasContacts, linkedTables, mentionsPeople, roleOf, type TableRole, transientTables } from './table-roles.ts';
+import {
+  hasContacts,
+  linkedTables,
+  mentionsPeople,
+  roleOf,
+  sharedKeysOf,
+  type TableRole,
+  transientTables,
+} from './table-roles.ts';
 import { Vocabulary } from './vocabulary.ts';
 
 const [TABLE_ROWS_MIN, TABLE_ROWS_MAX] = [64, 2000];
@@ -51,6 +59,7 @@ async function suggestDatabase(source: Client, database: string, hasReference: b
   const vocabulary = new Vocabulary(tables);
   const wide = Math.max(TABLE_ROWS_MIN, Math.min(TABLE_ROWS_MAX, Math.floor(DATABASE_ROWS_MAX / tables.length)));
   const roles = new Map(tables.map((table) => [table.oid, roleOf(table, byOid)]));
+  const sharedKeys = sharedKeysOf(roles, facts);
   const oidsWhere = (test: (role: TableRole) => boolean) =>
     new Set([...roles.keys()].filter((oid) => test(roles.get(oid)!)));
   const people = oidsWhere(({ isOfPeople }) => isOfPeople);
@@ -66,7 +75,7 @@ async function suggestDatabase(source: Client, database: string, hasReference: b
     const isMigrations = roles.get(table.oid)!.isMigrations && recordsSteps(evidence.columns, vocabulary);
     const role = { ...roles.get(table.oid)!, isMigrations, isOfPeople: people.has(table.oid) };
     const draft = async (isLinked: boolean): Promise<Drafted[]> => {
-      const shared = { role, isLinked, rowCount: evidence.rowCount, vocabulary, hasReference };
+      const shared = { role, isLinked, rowCount: evidence.rowCount, vocabulary, sharedKeys, hasReference };
       const drafted: Drafted[] = [];
       for (const each of evidence.columns) {
         drafted.push(await draftColumn(source, evidence, { ...each, ...shared, words: wordsOf(each.column.name) }));

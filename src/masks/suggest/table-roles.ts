@@ -1,8 +1,8 @@
 /** What a table is for, judging by its name, its columns and its foreign keys. */
 import type { Table } from '../plan/catalog.ts';
 import * as names from '../core/column-names.ts';
-import type { ColumnEvidence } from './evidence.ts';
-import { kindOfValues } from './sampled-values.ts';
+import type { ColumnEvidence, Fact } from './evidence.ts';
+import { kindOfValues, shareOf } from './sampled-values.ts';
 import { isSoftwareName, type Vocabulary } from './vocabulary.ts';
 
 export interface TableRole {
@@ -17,7 +17,7 @@ export interface TableRole {
   readonly isSensitive: boolean;
   /** True if the names are unknown, as in another language, so that nothing shows that the rows are not personal. */
   readonly isOpaque: boolean;
-  /** The abbreviation with which all column names begin, such as `rev_`, or an empty string. */
+  /** The abbreviation with which the column names begin, such as `rev_`, or an empty string. */
   readonly prefix: string;
   /** True if the table references no other, as a list of statuses or the settings of a site do. */
   readonly isStandalone: boolean;
@@ -25,6 +25,15 @@ export interface TableRole {
 
 const PERSONAL_COLUMN = names.ending('first_?name last_?name full_?name surname date_of_birth birth_?date dob');
 const OWN_ADDRESS = /^e?_?mail(_address)?$/;
+const TELLING_NAMES = [
+  names.SENSITIVE,
+  names.PERSONAL_NUMBER,
+  names.PERSONAL_DATE,
+  names.POSITION,
+  names.BODILY,
+  names.SECRET,
+];
+const SHARING_TABLES_MIN = 3;
 
 /** For each kind of table whose rows are short-lived: its name, and two groups of columns that it must have. */
 const TRANSIENT: readonly (readonly [string, RegExp, RegExp, RegExp])[] = [
@@ -35,11 +44,11 @@ const TRANSIENT: readonly (readonly [string, RegExp, RegExp, RegExp])[] = [
     names.having('data sess payload expire expiry expiration last_activity'),
   ],
   ['sessions', /^sessions?$/, /^id$/, /^data$/],
-  ['a cache', names.having('cache'), names.ending('key'), names.ending('value data')],
+  ['a cache', names.having('[a-z]*cache'), names.ending('key key_?name'), names.ending('value data')],
   [
     'a job queue',
     names.ending('job queue task'),
-    names.ending('handler payload arg argument kwarg serialized_param'),
+    names.ending('handler payload arg argument kwarg param'),
     names.having('queue attempt retry retrie locked run_at'),
   ],
 ];
@@ -53,19 +62,8 @@ export function roleOf(table: Table, tables: ReadonlyMap<number, Table>): TableR
     ),
     ...columnWords.filter((each) => each.endsWith('_id')),
   ];
-  const first = /^[a-z]{1,4}_/.exec(columnWords[0] ?? '')?.[0] ?? '';
-  const isShared = columnWords.length > 1 && columnWords.every((each) => each.startsWith(first));
-  const isTelling = [
-    names.SENSITIVE,
-    names.PERSONAL_NUMBER,
-    names.PERSONAL_DATE,
-    names.POSITION,
-    names.BODILY,
-    names.SECRET,
-  ];
-  const prefix =
-    isShared && abbreviates(first, words) && !isTelling.some((pattern) => pattern.test(first)) ? first : '';
-  const unknown = columnWords.filter((each) => !each.slice(prefix.length).split('_').some(isSoftwareName));
+  const prefix = prefixOf(words, columnWords);
+  const unknown = columnWords.filter((each) => !withoutPrefix(each, prefix).split('_').some(isSoftwareName));
   // An installation can give all tables a short prefix.
   const unprefixed = words.replace(/^(?!user|lead)([a-z]{1,4}_|pg)(?=migrations?$)/, '');
   return {
@@ -83,7 +81,32 @@ export function roleOf(table: Table, tables: ReadonlyMap<number, Table>): TableR
 function abbreviates(prefix: string, tableWords: string): boolean {
   const letters = prefix.slice(0, -1);
   if (tableWords.split('_').includes(letters)) return isSoftwareName(letters);
-  return new RegExp(`(^|_)${letters.split('').join('.*')}`).test(tableWords);
+  const rest = letters.slice(1).replace(/./g, '[^$&]*$&');
+  return new RegExp(`(^|_)${letters[0]}${rest}`).test(tableWords);
+}
+
+/** Returns the abbreviation of the table's name with which nearly all columns begin, or an empty string. */
+function prefixOf(words: string, columnWords: readonly string[]): string {
+  const first = /^[a-z]+_/.exec(columnWords[0] ?? '')?.[0] ?? '';
+  if (first === '' || columnWords.length < 2 || TELLING_NAMES.some((pattern) => pattern.test(first))) return '';
+  return shareOf(columnWords, (each) => each.startsWith(first)) >= 0.9 && abbreviates(first, words) ? first : '';
+}
+
+export function withoutPrefix(words: string, prefix: string): string {
+  return words.startsWith(prefix) ? words.slice(prefix.length) : words;
+}
+
+/** Returns the unprefixed names of the integers that several tables index, and one has in a unique key. */
+export function sharedKeysOf(roles: ReadonlyMap<number, TableRole>, facts: ReadonlyMap<number, Fact[]>): Set<string> {
+  const indexed = [...roles].flatMap(([oid, { columns, prefix }]) =>
+    columns
+      .filter(({ baseType }) => baseType.startsWith('int'))
+      .filter(({ name }) => facts.get(oid)?.some(({ kind, columns }) => kind === 'index' && columns.includes(name)))
+      .map(({ name, isUnique }) => ({ words: withoutPrefix(names.wordsOf(name), prefix), isUnique })),
+  );
+  const groups = Map.groupBy(indexed, ({ words }) => words);
+  const shared = indexed.filter(({ words, isUnique }) => isUnique && groups.get(words)!.length >= SHARING_TABLES_MIN);
+  return new Set(shared.map(({ words }) => words));
 }
 
 /** Returns true if the rows have their own e-mail addresses or telephone numbers, under whatever name. */
@@ -102,6 +125,7 @@ export function mentionsPeople({ words, columnWords }: TableRole): boolean {
     each.endsWith('_type') && columnWords.includes(each.replace(/type$/, 'id'));
   return columnWords.some(
     (each) =>
+      each === 'uid' ||
       names.refersToPerson(each) ||
       isPolymorphic(each) ||
       !/^(|url|company)$/.test(names.kindOfName(words, each) ?? '') ||

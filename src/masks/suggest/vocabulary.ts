@@ -55,7 +55,7 @@ const SOFTWARE_WORDS = `a abort accept access account acknowledge action activat
   agree as be builtin consent force keep mark marketing mfa must need newsletter passwd pattern seen should sticky
   was abbreviation algorithm alias anchor asset avatar bind blob callback canonical captcha
   checksum cipher conflict cookie cursor dirty dns endpoint epoch etag execution expiration expiry fork hash heartbeat
-  interactive introspect keepalive latest len markup metadata mime namespace nonce num offset
+  interactive introspect keepalive latest len markup metadata mime namespace nonce num offset op
   override overwrite parse payload persist persistent plaintext prefix prohibit proxy purge rebase recursive
   regex registration rev rewrite richtext rollback scan schema scrape secure serial shortcut snapshot squash ssh ssl
   stale star suffix synchronize thumbnail timestamp tls toggle touch ttl ui unique unix until upstream utc validate

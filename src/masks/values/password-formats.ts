@@ -124,6 +124,14 @@ export const PASSWORD_FORMATS: readonly PasswordFormat[] = [
       return Buffer.concat([header, rest]).toString('base64');
     },
   },
+  // MediaWiki
+  {
+    pattern: /^:pbkdf2:(sha256|sha512):\d+:\d+(?::[\w+/]+=*){2}$/,
+    encode(password, salt, [digest]) {
+      const parts = [salt, pbkdf2(password, salt, digest!)].map((bytes) => bytes.toString('base64'));
+      return ['', 'pbkdf2', digest, ITERATIONS, DIGEST_BYTES[digest!], ...parts].join(':');
+    },
+  },
 ];
 
 function pbkdf2(password: string, salt: string | Buffer, digest: string): Buffer {

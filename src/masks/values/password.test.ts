@@ -37,6 +37,7 @@ const EXPENSIVE = [
   `{pbkdf2@SpringSecurity_v5_8}${'ab'.repeat(48)}`,
   IDENTITY_2,
   `AQAAAAI/////AAAAE${'zqxj'.repeat(16)}w==`,
+  ':pbkdf2:sha512:2000000000:64:zqxj:zqxj',
 ];
 
 function maskOf(shape: Partial<ValueShape> = {}, secret = 'secret') {
@@ -49,7 +50,9 @@ test('each format has a fixed cost, and its result does not change between relea
   assert.deepEqual(formatsOf(EXPENSIVE), PASSWORD_FORMATS);
   assert.deepEqual(formatsOf(masked), PASSWORD_FORMATS);
   assert.doesNotMatch(masked.join(), /zqxj/);
-  assert.equal(createHash('md5').update(masked.join()).digest('hex'), '43954cd05cf72ea6a513b350f3ababdf');
+  const digestOf = (texts: string[]): string => createHash('md5').update(texts.join()).digest('hex');
+  assert.equal(digestOf(masked.slice(0, 13)), '43954cd05cf72ea6a513b350f3ababdf');
+  assert.equal(digestOf(masked.slice(13)), '5d898fe0ea6e8ec7e74b98e82e38659f');
 });
 
 test('with the same salt, formats of fixed cost give the hashes that their makers have published', () => {
