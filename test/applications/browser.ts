@@ -1,22 +1,22 @@
-/** An HTTP client that keeps cookies and submits forms with the CSRF token of Rails or Django. */
+/** An HTTP client that keeps cookies and submits forms with their CSRF token. */
 import assert from 'node:assert/strict';
 
 type Fields = Readonly<Record<string, string | number | readonly (string | number)[]>>;
 
-const TOKEN = /name="(authenticity_token|csrfmiddlewaretoken)" value="([^"]+)"/;
+const TOKEN = /name="(authenticity_token|csrfmiddlewaretoken|_csrf|wpLoginToken)"[^>]* value="([^"]+)"/;
 const ERRORS = /(?:id="errorExplanation"|id="flash_error"|class="errorlist|class="errornote")[^]{0,400}/;
 
 export class Browser {
-  readonly #origin: string;
+  readonly origin: string;
   readonly #cookies = new Map<string, string>();
 
   constructor(origin: string) {
-    this.#origin = origin;
+    this.origin = origin;
   }
 
   /** Does not follow redirects, so that a redirect to the login page does not count as success. */
   async request(path: string, body?: URLSearchParams): Promise<{ status: number; text: string }> {
-    const response = await fetch(this.#origin + path, {
+    const response = await fetch(this.origin + path, {
       redirect: 'manual',
       headers: { cookie: [...this.#cookies.values()].join('; ') },
       ...(body !== undefined && { method: 'POST', body }),
@@ -44,6 +44,6 @@ export class Browser {
       for (const value of [values].flat()) body.append(key, String(value));
     }
     const { status, text } = await this.request(action, body);
-    assert.equal(status, 302, `POST ${action} returned ${status}: ${ERRORS.exec(text)?.[0] ?? ''}`);
+    assert(status === 302 || status === 303, `POST ${action} returned ${status}: ${ERRORS.exec(text)?.[0] ?? ''}`);
   }
 }

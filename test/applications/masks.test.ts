@@ -14,13 +14,15 @@ import { REPOSITORY } from '../harness/shell-blocks.ts';
 import { type Application, DEVELOPMENT_PASSWORD, MARKERS, PRODUCTION_PASSWORD, seed, serve } from './application.ts';
 import { Browser } from './browser.ts';
 import { DJANGO } from './django.ts';
+import { GITEA } from './gitea.ts';
+import { MEDIAWIKI } from './mediawiki.ts';
 import { REDMINE } from './redmine.ts';
 
 const DRAFTS = join(REPOSITORY, 'build/applications');
 const EDITS_MAX = 3;
 const REVIEW_SHARE_MAX = 0.1;
 
-for (const application of [DJANGO, REDMINE]) {
+for (const application of [DJANGO, REDMINE, GITEA, MEDIAWIKI]) {
   void test(`${application.name} on a masked branch`, { timeout: 1_200_000 }, async (context) => {
     const platform = await TestPlatform.start();
     context.after(() => platform.destroy());
