@@ -14,6 +14,16 @@ import { finderOf, isSameColumn, withOrigins } from './origins.ts';
 import { isRelaxed } from './rule-changes.ts';
 import { withSeeds } from './seed-plan.ts';
 
+/** The columns that are in a foreign key with column $2 of table $1, and have the same name in the referenced table. */
+const KEY_COLUMNS = `SELECT DISTINCT own.attname AS name
+  FROM pg_catalog.pg_constraint
+    JOIN pg_catalog.pg_attribute given ON given.attrelid = conrelid AND given.attnum = ANY (conkey)
+    JOIN pg_catalog.pg_attribute own ON own.attrelid = conrelid AND own.attnum = ANY (conkey)
+    JOIN pg_catalog.pg_attribute other ON other.attrelid = confrelid AND other.attname = own.attname
+      AND other.attnum = confkey[pg_catalog.array_position(conkey, own.attnum)]
+  WHERE contype = 'f' AND conrelid = $1 AND given.attname = $2`;
+const UNDEFINED_COLUMN_OR_TABLE = /^(?:42703|42P01)$/;
+
 export function rulesFor({ databases }: MaskRules, database: string): DatabaseRules {
   return databases.find(({ name }) => name === database) ?? { name: database, tables: [] };
 }
@@ -44,7 +54,7 @@ export async function readPlan(
   const rejected = new Set<ColumnPlan>();
   for (const { table, columns } of plan.tables) {
     for (const each of columns) {
-      const problem = await sqlProblem(source, table, each);
+      const problem = (await keyProblem(source, table, each)) ?? (await sqlProblem(source, table, each));
       if (problem === undefined) continue;
       problems.push(problemOf('invalid', rules.name, table, each.column.name, problem, each.line));
       rejected.add(each);
@@ -98,6 +108,23 @@ export function changedRule(before: DatabasePlan, after: DatabasePlan): string |
     }
   }
   return undefined;
+}
+
+/**
+ * The SQL rule of a key also runs on the referencing row. It gives the same result there only if it reads nothing but
+ * the key. Any other name would mean a column of the referencing table.
+ */
+async function keyProblem(source: Client, table: Table, { rule, column, key }: ColumnPlan) {
+  const sql = alternativesOf(rule).find((each) => each.kind === 'sql');
+  if (key === undefined || sql === undefined) return undefined;
+  const { rows } = await source.query<{ name: string }>(KEY_COLUMNS, [table.oid, column.name]);
+  const shared = table.columns.filter(({ name }) => name !== key.column.name && rows.some((row) => row.name === name));
+  const row = [key.column, ...shared].map(({ name, type }) => `NULL::${type} AS ${quoteName(name)}`);
+  const text = `SELECT (${sql.expression}\n) FROM (SELECT ${row.join(', ')} OFFSET 0) AS key LIMIT 0`;
+  const error = await rejectionOf(source, () => source.query({ text, queryMode: 'extended' } as QueryConfig));
+  if (!UNDEFINED_COLUMN_OR_TABLE.test(error?.code ?? '')) return undefined;
+  const name = `${nameOf(key.table)}.${key.column.name}`;
+  return `references ${name}, whose SQL expression reads more than the key: use only ${key.column.quotedName} in it`;
 }
 
 async function sqlProblem(source: Client, table: Table, { rule, column, select }: ColumnPlan) {

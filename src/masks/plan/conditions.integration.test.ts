@@ -118,6 +118,23 @@ test('a conditional rule that cannot work is rejected with its column', async ()
   }
 });
 
+test('the SQL rule of a referenced key may read only that key', async () => {
+  const copy = await servers.create(`
+    CREATE TABLE users (id int PRIMARY KEY, tenant int, email text UNIQUE, login text, UNIQUE (tenant, login));
+    CREATE TABLE orders (id int REFERENCES users, buyer text REFERENCES users (email), tenant int, login text,
+      FOREIGN KEY (tenant, login) REFERENCES users (tenant, login))`);
+  const problemsOf = async (changes: object) => {
+    const kept = { id: 'keep', tenant: 'keep' };
+    const tables = { users: { ...kept, email: 'email', login: 'hash', ...changes }, orders: kept };
+    const { problems } = await copy.inspect(parseRules({ databases: { app: { tables } } }));
+    return problems.map(({ message }) => message).join('\n');
+  };
+  assert.equal(await problemsOf({ email: { sql: 'md5(email)' }, login: { sql: 'md5(tenant || login)' } }), '');
+  for (const sql of [`'user' || id`, 'md5(tenant || email)', 'md5(users.email)']) {
+    assert.match(await problemsOf({ email: { sql } }), /^column public.orders.buyer .* reads more than the key/);
+  }
+});
+
 test('a refresh writes only the rows that time has moved into or out of a filter', async () => {
   const copy = await servers.create(`
     CREATE TABLE events (id int PRIMARY KEY, at timestamptz, note text);

@@ -28,6 +28,8 @@ export interface ColumnPlan {
   readonly shape: ValueShape;
   /** The SQL that reads the column in the source. Only `maskedRows` can turn its result into the masked value. */
   readonly select: string;
+  /** Present if the column has the mask of a key that it references. */
+  readonly key?: { readonly table: Table; readonly column: Column };
   /** Present if the column keeps values of the reference. */
   readonly seeds?: TableSeeds;
 }
@@ -118,7 +120,8 @@ export function planDatabase(tables: readonly Table[], rules: DatabaseRules, mas
       const misfit = ruleMisfit(part, column, shape);
       if (misfit !== undefined) return report('invalid', `cannot have the rule ${part.kind}, because ${misfit}`);
     }
-    return [{ column, rule, line, shape, select: selectOf(rule, column, origin.column) }];
+    const select = selectOf(rule, column, origin.column);
+    return [{ column, rule, line, shape, select, ...(origin !== each && { key: origin }) }];
   };
   const plans = tables.map((table): TablePlan => {
     const isEmpty = tableRules.get(keyOf(table))?.isEmpty === true;

@@ -155,6 +155,12 @@ test('a YAML alias gets the rule of its own path, and never reveals a masked anc
   assert.deepEqual(masked({ 'a.name': 'hash' }), { a: hidden, b: hidden, c: hidden });
   assert.deepEqual(masked({ 'a.name': 'hash', '*.fax': 'null' }), { a: hidden, b: hidden, c: hidden });
   assert.deepEqual(masked({ 'c.name': 'hash' }), { a: kept, b: kept, c: hidden });
+  for (const a of ['null', { constant: 'x' }]) {
+    const replaced = maskOf({ yaml: { a }, others: 'keep' })(
+      '---\na:\n  x: &1 {name: Ann}\n  y: &2 Ann\nb: [*1, *2]\n',
+    );
+    assert.deepEqual(parse(replaced).b, [hidden, hidden.name]);
+  }
   const laughs = Array.from({ length: 40 }, (_, n) => `k${n + 1}: &n${n + 1} [*n${n}, *n${n}]\n`).join('');
   assert(maskOf({ yaml: ALL })(`---\nk0: &n0 Ann\n${laughs}`).length < 2000);
 });

@@ -89,6 +89,8 @@ class Copier {
   readonly #targets: ReadonlyMap<unknown, yaml.Node>;
   /** The copies of each node that has an anchor. */
   readonly #copies = new Map<Value, { readonly position: Position; readonly copy: Value }[]>();
+  /** The nodes with an anchor inside a part that was replaced as a whole. They have no copy. */
+  readonly #replaced = new Set<unknown>();
   #anchorCount = 0;
 
   constructor(targets: ReadonlyMap<unknown, yaml.Node>) {
@@ -101,7 +103,8 @@ class Copier {
     const copies = this.#copies.get(node) ?? [];
     // An alias stays one unless other rules apply to it. It must not reveal what was masked at its anchor.
     const earlier = copies.find((each) => position.isKept || each.position.equals(position));
-    if (earlier === undefined && position.action?.kind === 'keep' && copies.some((each) => !each.position.isKept)) {
+    const isMasked = this.#replaced.has(node) || copies.some((each) => !each.position.isKept);
+    if (earlier === undefined && position.action?.kind === 'keep' && isMasked) {
       return this.copy(node, position.scrambled(), isInSet);
     }
     if (earlier !== undefined) return new yaml.Alias((earlier.copy.anchor ??= String(++this.#anchorCount)));
@@ -115,6 +118,8 @@ class Copier {
     }
     if (!position.isEntered) {
       const replacement = position.replacement();
+      if (replacement !== undefined && node === given)
+        yaml.visit(node, { Value: (_, inner) => void (inner.anchor !== undefined && this.#replaced.add(inner)) });
       return replacement && remember(scalarNode(replacement));
     }
     const copy = remember(yaml.isSeq(node) ? new yaml.YAMLSeq() : new yaml.YAMLMap());
