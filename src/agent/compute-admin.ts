@@ -9,13 +9,15 @@ import type { ImportedGrant } from '../api/v2/imports.ts';
 import type { RehearsedScript, ScriptJob, ScriptJournal, ScriptOutcome } from '../api/scripts/script-runner.ts';
 import type { Recording } from '../api/v2/rehearsal/recordings.ts';
 import type { RoleLogin } from '../api/wake.ts';
+import { isLibrarySetting } from '../api/settings/library-settings.ts';
+import { checkLibrarySettings } from '../compute/process/checked-library-settings.ts';
 import { checkSettings } from '../compute/process/checked-settings.ts';
 import { withAdminSession } from '../compute/admin/admin-sessions.ts';
 import { extensionsOf } from '../compute/admin/extensions.ts';
 import type { ComputeEnvironment } from '../compute/compute-options.ts';
 import { readIcuCollations } from '../compute/process/icu-collations.ts';
 import type { Installations, UnixUser } from '../compute/process/installation.ts';
-import { preloadLibrariesOf } from '../compute/admin/preload-libraries.ts';
+import { allowedLibraryFiles, preloadLibrariesOf } from '../compute/admin/preload-libraries.ts';
 import { analyzeMissing, finishUpgrade, readUpgradeInventory } from '../compute/admin/major-upgrade.ts';
 import { summarizeTables } from '../follow/physical/table-summaries.ts';
 import { toPgVersion } from '../postgres/version.ts';
@@ -28,12 +30,11 @@ import { finishRecording, startRecording } from './recording/recording.ts';
 import { rehearseScript, runScript } from './scripts/run-script.ts';
 import { endScriptSession } from './scripts/script-session.ts';
 
-type RunningComputes = Pick<LocalComputes, 'require' | 'requireWriter'>;
+type RunningComputes = Pick<LocalComputes, 'require' | 'requireWriter' | 'allowedExtensions' | 'allowExtensions'>;
 
 export class LocalComputeAdmin implements ComputeAdmin {
   readonly #computes: RunningComputes;
   readonly #installations: Installations;
-  readonly #allowedExtensions: readonly string[] | undefined;
   readonly #user: UnixUser | undefined;
   readonly #runDir: string;
   readonly #confinement: ComputeEnvironment['confinement'];
@@ -42,12 +43,11 @@ export class LocalComputeAdmin implements ComputeAdmin {
   constructor(
     computes: RunningComputes,
     installations: Installations,
-    { allowedExtensions, user, confinement }: Pick<ComputeEnvironment, 'allowedExtensions' | 'user' | 'confinement'>,
+    { user, confinement }: Pick<ComputeEnvironment, 'user' | 'confinement'>,
     runDir: string,
   ) {
     this.#computes = computes;
     this.#installations = installations;
-    this.#allowedExtensions = allowedExtensions;
     this.#user = user;
     this.#runDir = runDir;
     this.#confinement = confinement;
@@ -141,11 +141,23 @@ export class LocalComputeAdmin implements ComputeAdmin {
   }
 
   async checkSettings(pgVersion: number, settings: PgSettings): Promise<void> {
-    await checkSettings(await this.#installations.of(pgVersion), settings);
+    const installation = await this.#installations.of(pgVersion);
+    await checkSettings(installation, settings);
+    const ofLibraries = Object.entries(settings).filter(([name]) => isLibrarySetting(name));
+    if (ofLibraries.length === 0) return;
+    const allowed = this.#computes.allowedExtensions;
+    const launcher = await this.#confinement.launcherFor(installation.binDir);
+    const host = { installation, user: this.#user, runDir: this.#runDir, launcher };
+    const libraries = allowedLibraryFiles(installation, allowed);
+    await checkLibrarySettings(host, libraries, allowed, Object.fromEntries(ofLibraries));
+  }
+
+  async allowExtensions(names: readonly string[]): Promise<void> {
+    this.#computes.allowExtensions(names);
   }
 
   async extensions(pgVersion: number): Promise<readonly Extension[]> {
-    return extensionsOf(await this.#installations.of(pgVersion), this.#allowedExtensions);
+    return extensionsOf(await this.#installations.of(pgVersion), this.#computes.allowedExtensions);
   }
 
   async icuCollations(pgVersion: number): Promise<IcuCollations> {
@@ -159,6 +171,6 @@ export class LocalComputeAdmin implements ComputeAdmin {
   }
 
   async preloadLibraries(pgVersion: number): Promise<readonly PreloadLibrary[]> {
-    return preloadLibrariesOf(await this.#installations.of(pgVersion), this.#allowedExtensions);
+    return preloadLibrariesOf(await this.#installations.of(pgVersion), this.#computes.allowedExtensions);
   }
 }

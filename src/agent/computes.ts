@@ -134,6 +134,7 @@ export class LocalComputes implements ComputeLifecycle {
    * running computes only after these have finished.
    */
   readonly #changes = new Map<Promise<unknown>, string>();
+  #storedExtensions: readonly string[] = [];
   readonly #closing = new AbortController();
   readonly #exitListeners: ComputeExitListener[] = [];
   readonly #sealer: WalSealer;
@@ -262,6 +263,7 @@ export class LocalComputes implements ComputeLifecycle {
       certificate,
       environment: {
         ...environment,
+        allowedExtensions: this.allowedExtensions,
         ...own,
         bases: this.bases,
         pageserver: environment.pageserver.withToken(own.access.read),
@@ -291,6 +293,9 @@ export class LocalComputes implements ComputeLifecycle {
     compute.writeLimits.setQuota(spec.writeRefusal);
     this.#computes.set(spec.endpointId, compute);
     this.#guard.add(compute);
+    // The allowed extensions may have changed during the start.
+    if (options.environment.allowedExtensions?.join() !== this.allowedExtensions.join())
+      compute.allowExtensions(this.allowedExtensions);
     // Refresh the compute's TLS certificate, which may have been renewed while the compute was starting.
     void this.#renewCertificate(compute);
     void compute.exited.then((reason) => {
@@ -396,6 +401,16 @@ export class LocalComputes implements ComputeLifecycle {
 
   async configure(endpointId: string, settings: PgSettings): Promise<boolean> {
     return (await this.#computes.get(endpointId)?.configure(settings)) ?? false;
+  }
+
+  /** The extensions that this host's options allow, and those of the platform's stored list. */
+  get allowedExtensions(): readonly string[] {
+    return [...new Set([...(this.#options.environment.allowedExtensions ?? []), ...this.#storedExtensions])];
+  }
+
+  allowExtensions(stored: readonly string[]): void {
+    this.#storedExtensions = stored;
+    for (const compute of this.#computes.values()) compute.allowExtensions(this.allowedExtensions);
   }
 
   async tunedSettings(endpointId: string): Promise<readonly TunedSetting[] | undefined> {

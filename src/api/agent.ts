@@ -206,6 +206,8 @@ export interface ComputeAdmin extends ScriptRunner {
   finishRecording(endpointId: string): Promise<Recording>;
   /** Throws `bad-request` with Postgres' own message if this version rejects one of the settings. */
   checkSettings(pgVersion: number, settings: PgSettings): Promise<void>;
+  /** Replaces the platform's stored list of allowed extensions, also in running computes. */
+  allowExtensions(names: readonly string[]): Promise<void>;
   /** Lists the extensions available for this Postgres version. */
   extensions(pgVersion: number): Promise<readonly Extension[]>;
   /** Needs cluster version 10. The first call for a Postgres version takes about a second. */

@@ -22,6 +22,7 @@ import { ShardFence } from './pgdata/shard-fence.ts';
 import { isPlaceholder } from './placeholder-certificate.ts';
 import { watchForHang } from './process/hang-watch.ts';
 import type { PostgresProcess, PostgresProcessOptions } from './process/postgres-process.ts';
+import { writeAllowedExtensions } from './admin/extensions.ts';
 import { reloadSettings } from './process/reloaded-settings.ts';
 import { WriteLimits } from './process/write-limit.ts';
 import type { PostgresStatistics } from './admin/statistics.ts';
@@ -91,6 +92,7 @@ export abstract class BaseCompute {
     });
     this.writeLimits = new WriteLimits(options.socketDir, () => this.#isStopping, options.log);
     this.writeLimits.setProduction(this.isProduction);
+    this.allowExtensions(options.environment.allowedExtensions);
     this.localRelations = new LocalRelations(running.instanceDir);
     this.fence =
       options.spec.shard && new ShardFence(options.spec.shard, running.instanceDir, options.environment.user);
@@ -268,6 +270,16 @@ export abstract class BaseCompute {
    */
   openSession(database: string): Promise<Client> {
     return this.sessions.open(database);
+  }
+
+  /** Replaces the extensions that the operator has added. Never throws. */
+  allowExtensions(names: readonly string[] | undefined): void {
+    const { environment, socketDir, log } = this.options;
+    try {
+      writeAllowedExtensions(environment.installation, socketDir, names);
+    } catch (error) {
+      log.warn({ err: error }, 'could not change the allowed extensions');
+    }
   }
 
   /** Writes and reloads the settings. Resolves to whether any of them needs a restart. */

@@ -131,15 +131,7 @@ export function shimEnvironment(
   shimFile: string,
   base: BaseUse | undefined,
 ): Record<string, string> {
-  const {
-    pageAddress,
-    relay,
-    processors: cpus,
-    safekeepers,
-    servicePorts = [],
-    allowedExtensions,
-    cacheBytes,
-  } = options.environment;
+  const { pageAddress, relay, processors: cpus, safekeepers, servicePorts = [], cacheBytes } = options.environment;
   const safekeeperPorts = addressesOf(safekeepers.current).map(({ port }) => port);
   return {
     LD_PRELOAD: shimFile,
@@ -160,7 +152,7 @@ export function shimEnvironment(
     ...(cacheBytes === undefined ? {} : { STRATA_CACHE_SIZE: String(cacheBytes) }),
     STRATA_ENDPOINT: [options.spec, options.spec.replicaOf].flatMap((names) => names?.endpointId ?? []).join(),
     ...adminLoginEnvironment(adminPasswordOf(options)),
-    ...extensionsEnvironment(allowedExtensions),
+    ...extensionsEnvironment(options.socketDir),
     STRATA_SOCKETS: dirname(options.socketDir),
     STRATA_QUESTIONS: questionSocket(options.socketDir),
     STRATA_PORTS: [...servicePorts, pageAddress.port, ...safekeeperPorts, ...(relay?.ports ?? [])].join(','),

@@ -81,7 +81,12 @@ import { moveUnloggedRelations, type UnusableCache } from './pgdata/unlogged-rel
 import { PostgresProcess, type PostgresProcessOptions } from './process/postgres-process.ts';
 import { electionLimit, electProposer, type Proposer } from '../proposer/proposer.ts';
 import { outputPluginSettings } from './admin/output-plugins.ts';
-import { createStatementStatistics, jobDatabaseOf, preloadSettings } from './admin/preload-libraries.ts';
+import {
+  createStatementStatistics,
+  grantLibrarySettings,
+  jobDatabaseOf,
+  preloadSettings,
+} from './admin/preload-libraries.ts';
 import { allowReplication } from './admin/replication-privileges.ts';
 import { ADMIN_ROLE, PROPOSER_SLOT } from './process/settings.ts';
 import { encodeShutdownState, readShutdownState } from './wal/shutdown-state.ts';
@@ -247,6 +252,7 @@ export class Compute extends BaseCompute {
           createStatementStatistics((database) => compute.openSession(database), log),
         );
       }
+      if (spec.isCopyTarget === undefined) await grantLibrarySettings(spec, () => compute.sessions.shared(), log);
       if (spec.sequenceSteps !== undefined) await times.lap('sequences', compute.moveSequences(spec.sequenceSteps));
       if (instance.disabledSubscriptions?.length)
         await compute.#persistDisabledSubscriptions(instance.disabledSubscriptions);

@@ -61,6 +61,7 @@ import { SpaceReclaimer } from './space-reclaimer.ts';
 import { fillBranchVersions } from './metadata/branch-versions.ts';
 import { IS_SHARD } from './metadata/conditions.ts';
 import { db, lit } from './metadata/query.ts';
+import { Settings } from './metadata/settings.ts';
 import { currentLayout } from './metadata/shard-layouts.ts';
 import type { BranchRow, EndpointRow, RoleRow, Metadata } from './metadata/metadata.ts';
 import { Upgrades } from './upgrade/upgrades.ts';
@@ -194,6 +195,7 @@ export class Control implements WakeService {
   async recover(): Promise<void> {
     const { metadata, operations, ownership, log } = this.context;
     this.endpoints.lifecycle.reconcile();
+    await this.context.computeAdmin.allowExtensions(new Settings(metadata).allowedExtensions);
     ownership?.whileReplaced(() => this.#stopWork());
     if (ownership?.replaced !== undefined) return;
     await recoverJobs(this);

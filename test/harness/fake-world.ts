@@ -556,6 +556,8 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
 
   async checkSettings(): Promise<void> {}
 
+  async allowExtensions(): Promise<void> {}
+
   async extensions(): Promise<readonly Extension[]> {
     const file = { name: 'file_fdw', version: '1.0', description: 'files', refusal: 'It reads files.' };
     return [file, { name: 'hstore', version: '1.8', description: 'pairs' }];

@@ -12,7 +12,7 @@ import {
   sizeLimitFields,
   suspendTimeout,
 } from './endpoints.ts';
-import { enumOf, list, object, record, typed } from './json-schema.ts';
+import { enumOf, exactObject, list, object, record, typed } from './json-schema.ts';
 import { operations } from './operations.ts';
 import {
   annotations,
@@ -124,6 +124,8 @@ const extensionList = record({
   extensions: list(record({ name: text, version: text, description: text }, { refusal: text })),
 });
 
+const allowedExtensions = record({ allowed_extensions: list(text) });
+
 const defaultFields = object({ ...sizeLimitFields, suspend_timeout_seconds: suspendTimeout });
 /**
  * A project's default endpoint settings. This schema does not check `pg_settings`, because the control plane validates
@@ -192,6 +194,17 @@ export const projectRoutes = {
     summary: 'List the extensions available to a project. An extension with a refusal field cannot be created.',
     query: object({ pg_version: digits }),
     response: extensionList,
+  },
+  'GET /allowed_extensions': {
+    action: 'platform.read',
+    summary: 'List the extensions that the operator has allowed for all projects',
+    response: allowedExtensions,
+  },
+  'PATCH /allowed_extensions': {
+    action: 'platform.manage',
+    summary: 'Allow or disallow extensions for all projects, with immediate effect',
+    body: exactObject({ allow: list(text), disallow: list(text) }),
+    response: allowedExtensions,
   },
   'GET /projects/:project/available_preload_libraries': {
     action: 'project.read',

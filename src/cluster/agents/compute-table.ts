@@ -29,6 +29,7 @@ import {
   type ReportedCompute,
   reportedCompute,
 } from './agent-service.ts';
+import { sendAllowedExtensions } from './allowed-extensions.ts';
 import { chooseAgent, type PlacementWishes } from './placement.ts';
 
 export interface ComputeTableOptions {
@@ -219,6 +220,10 @@ export class ComputeTable {
     throw noAgent();
   }
 
+  sendAllowedExtensions(node: ClusterNode): Promise<void> {
+    return sendAllowedExtensions(this.#options.metadata, node);
+  }
+
   /** Starts a compute. `on` selects the agent, bypassing placement. */
   start(spec: ComputeSpec, on?: ClusterNode): Promise<StartedCompute> {
     return this.#locks.run(spec.endpointId, async () => {
@@ -319,7 +324,8 @@ export class ComputeTable {
     const { endpointId } = spec;
     assert(node.row.pod_uid === null || node.row.project_id === spec.projectId, 'a pod serves only its own project');
     this.recordPlacement(endpointId, node);
-    const start = complete(spec, node).then((completed) => hostOf(node).start(completed));
+    const prepared = Promise.all([complete(spec, node), this.sendAllowedExtensions(node)]);
+    const start = prepared.then(([completed]) => hostOf(node).start(completed));
     this.#failedOn.delete(endpointId);
     start.catch((error: unknown) => isHostFailure(error) && this.#failedOn.set(endpointId, node.name));
     return this.#change(endpointId, { ...spec, node, spec }, start, (started) => {
@@ -401,6 +407,8 @@ export class ComputeTable {
 
   #readReport(node: ClusterNode, adopt: Adopter): void {
     const report = reportOf(node)!;
+    // The agent may have missed a change. After a failure, its next report triggers a retry.
+    if (report.computes.length > 0) this.sendAllowedExtensions(node).catch(() => {});
     if (report.sequence <= (this.#lastChanges.get(node.session!)?.sequence ?? 0)) return;
     const reported = new Map(report.computes.map((compute) => [compute.running.endpointId, compute]));
     for (const endpointId of this.endpointsOf(node)) {

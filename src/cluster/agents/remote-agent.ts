@@ -11,6 +11,7 @@ import type { ComputeShards } from '../../api/shards/service.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { allow } from '../../base/net/rpc.ts';
+import { within } from '../../base/time-limit.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import type { LinkServer } from '../link/link-server.ts';
 import { type ComputeTable, computesOf, hostOf, notRunning, reportOf, takesComputes } from './compute-table.ts';
@@ -20,6 +21,7 @@ import { type MergerService, remoteMerger } from './remote-merger.ts';
 
 /** The first cluster version whose agents support the `inventory` call, which returns a `ClusterInventory`. */
 const INVENTORY_VERSION = 4;
+const ALLOW_WAIT_MS = 2_000;
 
 export interface RemoteAgentOptions {
   readonly link: LinkServer;
@@ -108,10 +110,14 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
   };
 }
 
-function remoteAdmin({ table }: RemoteAgentOptions): ComputeAdmin {
+function remoteAdmin({ link, table }: RemoteAgentOptions): ComputeAdmin {
   const adminOf = (node: ClusterNode) => node.invocations.service<ComputeAdmin>('computeAdmin');
   const at = (endpointId: string) => adminOf(requireAgent(table, endpointId));
-  const anyAgent = async (): Promise<ClusterNode> => table.pool?.spare() ?? (await table.agents())[0]!;
+  const anyAgent = async (): Promise<ClusterNode> => {
+    const node = await (table.pool?.spare() ?? (await table.agents())[0]!);
+    await table.sendAllowedExtensions(node);
+    return node;
+  };
   return {
     applyCatalog: async (id, catalog) => at(id).applyCatalog(id, catalog),
     changeCatalog: async (id, change) => at(id).changeCatalog(id, change),
@@ -138,6 +144,11 @@ function remoteAdmin({ table }: RemoteAgentOptions): ComputeAdmin {
     runScript: async (id, job, journal) => at(id).runScript(id, job, journal),
     endScript: async (id, jobId) => at(id).endScript(id, jobId),
     checkSettings: async (pgVersion, settings) => adminOf(await anyAgent()).checkSettings(pgVersion, settings),
+    // An agent that is down or slow gets the list later.
+    allowExtensions: async () => {
+      const agents = link.nodes('agent').filter(takesComputes);
+      await Promise.allSettled(agents.map((node) => within(ALLOW_WAIT_MS, table.sendAllowedExtensions(node))));
+    },
     extensions: async (pgVersion) => adminOf(await anyAgent()).extensions(pgVersion),
     icuCollations: async (pgVersion) => adminOf(await anyAgent()).icuCollations(pgVersion),
     preloadLibraries: async (pgVersion) => adminOf(await anyAgent()).preloadLibraries(pgVersion),

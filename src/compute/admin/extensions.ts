@@ -4,17 +4,19 @@
  * (shim/privileges/extension.c).
  */
 import { execFileSync } from 'node:child_process';
-import { existsSync, readdirSync, readFileSync } from 'node:fs';
+import { chmodSync, existsSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import type { Extension } from '../../api/settings/extensions.ts';
+import { settingsGrantQuery } from '../../api/settings/library-settings.ts';
 import { EXTENSION_PACKAGES } from '../packages/catalog.ts';
 import { packagePath } from '../packages/directories.ts';
 import { installationEnvironment, type PostgresInstallation } from '../process/installation.ts';
+import { OWNER_GROUP } from './admin.ts';
 
 /**
  * Extensions that owners may create although they are not marked as trusted. None reaches the server's files or
- * programs, and creating one runs no user code. earthdistance is excluded because its script uses an unqualified type
- * name. `dblink` and `postgres_fdw` open connections, which shim/privileges/outgoing.c restricts.
+ * programs. The shim keeps their scripts from running user code (shim/privileges/extension-script.c).
+ * `dblink` and `postgres_fdw` open connections, which shim/privileges/outgoing.c restricts.
  */
 const TRUSTED: readonly string[] = [
   'amcheck',
@@ -22,6 +24,8 @@ const TRUSTED: readonly string[] = [
   'bloom',
   'dblink',
   'dict_xsyn',
+  'earthdistance',
+  'hstore_plperl',
   'insert_username',
   'intagg',
   'moddatetime',
@@ -56,19 +60,42 @@ const REFUSED: Readonly<Record<string, string>> = {
   refint: 'Use foreign keys.',
 };
 const NOT_TRUSTED =
-  "It could access data outside the project. The platform's operator can allow it: strata start --allow-extensions";
+  "It could access data outside the project. The platform's operator can allow it with " +
+  '"strata extensions allow NAME" or --allow-extensions.';
+/** The first versions that work without a superuser. Allowing an earlier one has no effect. */
+const FIRST_USABLE: ReadonlyMap<string, string> = new Map([['pg_repack', '1.5.2']]);
 
-/**
- * Returns the environment variables that tell the shim which extensions to allow. `allowed` lists those that the
- * operator has added.
- */
-export function extensionsEnvironment(allowed: readonly string[] = []): Readonly<Record<string, string>> {
+/** Returns the environment variables that tell the shim which extensions to allow. */
+export function extensionsEnvironment(socketDir: string): Readonly<Record<string, string>> {
   return {
-    STRATA_EXTENSIONS: `:${[...TRUSTED, ...allowed].join(':')}:`,
+    STRATA_EXTENSIONS: `:${TRUSTED.join(':')}:`,
+    STRATA_ALLOWED_FILE: allowedFileOf(socketDir),
+    STRATA_SETTINGS_QUERY: settingsGrantQuery(OWNER_GROUP),
     STRATA_EXTENSION_REFUSALS: [...Object.entries(REFUSED), ['', NOT_TRUSTED]]
       .map(([name, reason]) => `\n${name}=${reason}`)
       .join(''),
   };
+}
+
+/** Tells a compute's shim which extensions the operator has added. Its open sessions see the change at once. */
+export function writeAllowedExtensions(
+  installation: PostgresInstallation,
+  socketDir: string,
+  allowed: readonly string[] = [],
+): void {
+  const path = allowedFileOf(socketDir);
+  if (allowed.length === 0) return rmSync(path, { force: true });
+  const known = allowed.some((name) => FIRST_USABLE.has(name)) ? extensionsOf(installation, allowed) : [];
+  const lines = allowed.map((name) => `${name}=${known.find((each) => each.name === name)?.refusal ?? ''}\n`);
+  // The directory belongs to the Postgres user, so the write must not follow a link that is already there.
+  rmSync(`${path}.new`, { force: true });
+  writeFileSync(`${path}.new`, lines.join(''), { flag: 'wx' });
+  chmodSync(`${path}.new`, 0o644);
+  renameSync(`${path}.new`, path);
+}
+
+function allowedFileOf(socketDir: string): string {
+  return join(socketDir, 'allowed-extensions');
 }
 
 /**
@@ -92,12 +119,10 @@ export function extensionsOf(installation: PostgresInstallation, allowed: readon
         packages.some((each) => each === name) ||
         valueOf('trusted') === 'true' ||
         valueOf('superuser') === 'false';
-      return {
-        name,
-        version: valueOf('default_version') ?? '',
-        description: valueOf('comment')?.replaceAll("''", "'") ?? '',
-        ...(isFree ? {} : { refusal: refusalOf(name, valueOf('requires')) }),
-      };
+      const version = valueOf('default_version') ?? '';
+      const refusal = versionRefusal(name, version) ?? (isFree ? undefined : refusalOf(name, valueOf('requires')));
+      const description = valueOf('comment')?.replaceAll("''", "'") ?? '';
+      return { name, version, description, ...(refusal !== undefined && { refusal }) };
     })
     .sort((a, b) => (a.name < b.name ? -1 : 1));
 }
@@ -107,6 +132,15 @@ function controlFilesIn(shareDir: string): Map<string, string> {
   const directory = join(shareDir, 'extension');
   const files = existsSync(directory) ? readdirSync(directory).filter((file) => /^[^.]+\.control$/.test(file)) : [];
   return new Map(files.map((file) => [basename(file, '.control'), join(directory, file)]));
+}
+
+function versionRefusal(name: string, version: string): string | undefined {
+  const first = FIRST_USABLE.get(name);
+  if (first === undefined || version.localeCompare(first, 'en', { numeric: true }) >= 0) return undefined;
+  return (
+    `Version ${version} requires a superuser. The platform's operator can install version ${first} or later with ` +
+    '"strata extensions install DIRECTORY".'
+  );
 }
 
 function refusalOf(name: string, requires = ''): string {

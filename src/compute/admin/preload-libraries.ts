@@ -5,6 +5,7 @@ import { existsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { Client } from 'pg';
 import type { ComputeSpec } from '../../api/control.ts';
+import { settingsGrantQuery } from '../../api/settings/library-settings.ts';
 import {
   JOB_SCHEDULER,
   JOBS_DATABASE,
@@ -13,7 +14,7 @@ import {
   STATEMENT_STATISTICS,
 } from '../../api/settings/preload-libraries.ts';
 import type { Logger } from '../../base/log.ts';
-import { ADMIN_DATABASE } from './admin.ts';
+import { ADMIN_DATABASE, OWNER_GROUP } from './admin.ts';
 import { extensionsOf } from './extensions.ts';
 import type { PostgresInstallation } from '../process/installation.ts';
 import type { Settings } from '../process/settings.ts';
@@ -24,8 +25,7 @@ export function preloadLibrariesOf(
   allowed: readonly string[] = [],
 ): PreloadLibrary[] {
   const extensions = extensionsOf(installation, allowed);
-  const names = new Set([...PRELOAD_LIBRARIES.map(({ name }) => name), ...allowed]);
-  return [...names]
+  return preloadable(allowed)
     .filter((name) => hasLibrary(installation, name))
     .map((name) => {
       const extension = extensions.find((each) => each.name === name);
@@ -50,7 +50,7 @@ export function preloadSettings(
   { preloadLibraries = [] }: ComputeSpec,
   allowed: readonly string[] = [],
 ): Settings {
-  const mayHave = [...PRELOAD_LIBRARIES.map(({ name }) => name), ...allowed];
+  const mayHave = preloadable(allowed);
   const names = preloadLibraries.filter((name) => mayHave.includes(name) && hasLibrary(installation, name));
   return {
     shared_preload_libraries: names.join(','),
@@ -62,6 +62,27 @@ export function preloadSettings(
       'cron.log_statement': 'off',
     }),
   };
+}
+
+/** Returns the files of the libraries that the operator has allowed. */
+export function allowedLibraryFiles(installation: PostgresInstallation, allowed: readonly string[]): string[] {
+  return preloadable(allowed).flatMap((name) => (isDefault(name) ? [] : (libraryFile(installation, name) ?? [])));
+}
+
+/** Lets project owners set the parameters of the preloaded libraries that the operator has added. Idempotent. */
+export async function grantLibrarySettings(
+  { preloadLibraries = [] }: ComputeSpec,
+  session: () => Promise<Client>,
+  log: Logger,
+): Promise<void> {
+  if (preloadLibraries.every(isDefault)) return;
+  try {
+    const client = await session();
+    const { sql } = (await client.query<{ sql: string | null }>(settingsGrantQuery(OWNER_GROUP))).rows[0]!;
+    if (sql !== null) await client.query(sql);
+  } catch (error) {
+    log.warn({ err: error }, 'could not grant the settings of the preloaded libraries');
+  }
 }
 
 /** Returns the database in which pg_cron looks for its jobs, or undefined if the project does not preload it. */
@@ -107,6 +128,20 @@ function moduleDirectory(binDir: string): string {
   return existsSync(join(own, 'plpgsql.so')) ? own : lib;
 }
 
-function hasLibrary({ binDir }: PostgresInstallation, name: string): boolean {
-  return existsSync(join(moduleDirectory(binDir), `${name}.so`));
+function isDefault(library: string): boolean {
+  return PRELOAD_LIBRARIES.some(({ name }) => name === library);
+}
+
+/** By convention, NAME_bgw is the background worker of the extension NAME. */
+function preloadable(allowed: readonly string[]): string[] {
+  const added = allowed.flatMap((name) => [name, `${name}_bgw`]);
+  return [...new Set([...PRELOAD_LIBRARIES.map(({ name }) => name), ...added])];
+}
+
+function libraryFile({ binDir }: PostgresInstallation, name: string): string | undefined {
+  return [join(moduleDirectory(binDir), `${name}.so`)].find(existsSync);
+}
+
+function hasLibrary(installation: PostgresInstallation, name: string): boolean {
+  return libraryFile(installation, name) !== undefined;
 }

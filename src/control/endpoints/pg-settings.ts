@@ -4,6 +4,8 @@
  */
 import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
 import { ENDPOINT_SETTINGS, type PgSettings, SETTING_LIMITS } from '../../api/settings/endpoint-settings.ts';
+import { EXTENSIONS_CLUSTER_VERSION } from '../../api/settings/extensions.ts';
+import { isLibrarySetting } from '../../api/settings/library-settings.ts';
 import { READ_ONLY_SETTINGS } from '../../api/settings/read-only-settings.ts';
 import {
   BASE_BUFFERS_BYTES,
@@ -40,6 +42,10 @@ async function checkPgSettings<T extends object>(
   const checked = Object.fromEntries(
     Object.entries(asked as object).map(([name, value]) => [name, textOf(name, value)]),
   );
+  // An agent of an earlier release would accept any value.
+  const ofLibrary = Object.keys(checked).find(isLibrarySetting);
+  const obstacle = ofLibrary && clusterVersionObstacle(context.metadata, EXTENSIONS_CLUSTER_VERSION);
+  if (obstacle) throw new StrataError('conflict', `cannot set ${ofLibrary}, because ${obstacle}`);
   const { shared_buffers: buffers } = checked;
   if (buffers !== undefined) await checkBuffers(context, buffers, size?.autoscaling_limit_min_cu);
   await context.computeAdmin.checkSettings(pgVersion, checked);
@@ -130,7 +136,7 @@ export function pgSettingsOf(project: ProjectRow, endpoint: EndpointRow): PgSett
 }
 
 function isSetting(name: string): boolean {
-  return ENDPOINT_SETTINGS.has(name) || READ_ONLY_SETTINGS.has(name);
+  return ENDPOINT_SETTINGS.has(name) || READ_ONLY_SETTINGS.has(name) || isLibrarySetting(name);
 }
 
 /**

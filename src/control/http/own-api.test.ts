@@ -38,6 +38,8 @@ test('every route is specified by Neon or Strata, and responds as specified', as
   await api.ok(200, 'GET', '/audit_log?limit=1');
   await api.ok(200, 'PATCH', '/audit_log', { retention_days: 90 });
   await api.ok(200, 'POST', '/doctor');
+  await api.ok(200, 'PATCH', '/allowed_extensions', { allow: ['hypopg'] });
+  await api.ok(200, 'GET', '/allowed_extensions');
   await api.ok(200, 'GET', '/recovery_key');
   await api.ok(200, 'POST', '/recovery_key/reveal');
   await api.ok(200, 'POST', '/recovery_key/confirm', await api.ok(200, 'POST', '/recovery_key/change'));

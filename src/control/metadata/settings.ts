@@ -17,6 +17,7 @@ const GENERATION_MAX = 2 ** 32 - 1;
 
 export type SettingName =
   | 'pageserver-generation'
+  | 'allowed-extensions'
   | 'audit-retention-days'
   | 'backup-schedule'
   | `cache-groups-${string}`
@@ -95,6 +96,11 @@ export class Settings implements Generations {
   get timelineIds(): readonly string[] {
     const branches = db.selectFrom('branches').select('timeline_id').where(IS_STORED);
     return this.#metadata.all(branches).map((row) => row.timeline_id);
+  }
+
+  /** The names that "strata extensions allow" has stored. */
+  get allowedExtensions(): readonly string[] {
+    return JSON.parse(this.get('allowed-extensions') ?? '[]') as string[];
   }
 
   /** The newest configuration of the safekeepers; undefined before the first start. */

@@ -100,7 +100,7 @@ CREATE EXTENSION "cube" CASCADE;
 CREATE EXTENSION "dblink" CASCADE;
 CREATE EXTENSION "dict_int" CASCADE;
 CREATE EXTENSION "dict_xsyn" CASCADE;
-CREATE EXTENSION "earthdistance" CASCADE; -- refused: It could access data outside the project.
+CREATE EXTENSION "earthdistance" CASCADE;
 CREATE EXTENSION "file_fdw" CASCADE; -- refused: It reads files on the server.
 CREATE EXTENSION "fuzzystrmatch" CASCADE;
 CREATE EXTENSION "hstore" CASCADE;

@@ -77,6 +77,7 @@ test('layouts.h and symbols.h hold only declaration macros, with no unexpected U
     'UNCHECKED(STRUCT(RelIdCacheEnt,',
     'UNCHECKED(WHOLE_STRUCT(SeqTableData,',
     'UNCHECKED(STRUCT(GUCHashEntry,',
+    'UNCHECKED(FUNCTION(void, SetAuthenticatedUserId, (Oid role, bool is_superuser)))',
     'UNCHECKED(VARIABLE(void *, binary_upgrade_next_attribute_versions))',
   ]);
 });

@@ -60,6 +60,7 @@ CONSTANT(DEBUG5, 10)
 CONSTANT(WARNING, 19)
 CONSTANT(ERROR, 21)
 CONSTANT(FATAL, 22)
+CONSTANT(ERRCODE_WARNING_PRIVILEGE_NOT_GRANTED, SQLSTATE('0', '1', '0', '0', '7'))
 CONSTANT(ERRCODE_CONNECTION_FAILURE, SQLSTATE('0', '8', '0', '0', '6'))
 CONSTANT(ERRCODE_FEATURE_NOT_SUPPORTED, SQLSTATE('0', 'A', '0', '0', '0'))
 CONSTANT(ERRCODE_READ_ONLY_SQL_TRANSACTION, SQLSTATE('2', '5', '0', '0', '6'))
@@ -114,13 +115,28 @@ CONSTANT(REGTYPEOID, 2206)
 
 CONSTANT(DatabaseRelationId, 1262)
 CONSTANT(EventTriggerRelationId, 3466)
+CONSTANT(ExtensionRelationId, 3079)
+CONSTANT(ForeignDataWrapperRelationId, 2328)
 CONSTANT(LargeObjectRelationId, 2613)
+CONSTANT(NamespaceRelationId, 2615)
 CONSTANT(ProcedureRelationId, 1255)
 CONSTANT(PublicationRelationId, 6104)
 CONSTANT(RelationRelationId, 1259)
-/* These catalog OIDs are hard-coded in SQL strings in owner.c and session-pins.c. */
+/* These catalog OIDs are hard-coded in SQL strings in privileges/ and session-pins.c. */
 ASSUME(RelationRelationId == 1259 && AuthIdRelationId == 1260 && ForeignDataWrapperRelationId == 2328)
 ASSUME(NamespaceRelationId == 2615 && ExtensionRelationId == 3079)
+
+/* What extension-code.c needs to read the row of a function, an extension or a database. */
+CONSTANT(INTERNALlanguageId, 12)
+CONSTANT(ClanguageId, 13)
+OFFSET(HeapTupleData, void *, t_data, 16)
+OFFSET(HeapTupleHeaderData, uint8_t, t_hoff, 22)
+OFFSET(FormData_pg_proc, Oid, proowner, 72)
+OFFSET(FormData_pg_proc, Oid, prolang, 76)
+OFFSET(FormData_pg_proc, bool, prosecdef, 97)
+OFFSET(FormData_pg_extension, Oid, extowner, 68)
+ASSUME(offsetof(FormData_pg_database, datdba) == 68)
+DERIVED(WORKER_LIBRARY_OFFSET, 204, offsetof(BackgroundWorker, bgw_library_name))
 
 CONSTANT(F_ARRAY_IN, 750)
 CONSTANT(F_NEXTVAL, 1574)
@@ -164,6 +180,7 @@ CONSTANT(SECURITY_NOFORCE_RLS, 4)
 
 CONSTANT(OAT_POST_CREATE, 0)
 CONSTANT(OAT_DROP, 1)
+CONSTANT(OAT_POST_ALTER, 2)
 CONSTANT(OAT_NAMESPACE_SEARCH, 3)
 CONSTANT(OAT_FUNCTION_EXECUTE, 4)
 STRUCT(ObjectAccessNamespaceSearch,
@@ -235,11 +252,33 @@ STRUCT(RenameStmt,
 	FIELD(void *, object)
 	FIELD(const char *, subname))
 
+CONSTANT(ACL_TARGET_OBJECT, 0)
+STRUCT(GrantStmt,
+	FIELD(int, type)
+	FIELD(bool, is_grant)
+	FIELD(int, targtype)
+	FIELD(int, objtype)
+	FIELD(List *, objects)
+	FIELD(List *, privileges)
+	FIELD(List *, grantees)
+	FIELD(bool, grant_option)
+	FIELD(void *, grantor))
+STRUCT(AccessPriv,
+	FIELD(int, type)
+	FIELD(const char *, priv_name))
+CONSTANT(ROLESPEC_CSTRING, 0)
+CONSTANT(ROLESPEC_PUBLIC, 4)
+STRUCT(RoleSpec,
+	FIELD(int, type)
+	FIELD(int, roletype)
+	FIELD(const char *, rolename))
+CONSTANT(RVR_MISSING_OK, 1)
+
 STRUCT(CreateExtensionStmt,
 	FIELD(int, type)
 	FIELD(const char *, extname))
 /*
- * To read the extension's name, owner.c casts the parse node of every ALTER EXTENSION statement to CreateExtensionStmt.
+ * To read the extension's name, the shim casts the parse node of every ALTER EXTENSION to CreateExtensionStmt.
  * `extname` must therefore have the same offset in these node types. The node for ALTER EXTENSION … SET SCHEMA has no
  * `extname`. It has `relation` at that offset, which is NULL for an extension.
  */
@@ -404,6 +443,9 @@ STRUCT(FunctionCallInfoBaseData,
 
 STRUCT(TupleDescData,
 	FIELD(int, natts))
+STRUCT(SPITupleTable,
+	FIELD(TupleDescData *, tupdesc)
+	FIELD(void *, vals))
 STRUCT(ReturnSetInfo,
 	FIELD(int, type)
 	FIELD(void *, econtext)
@@ -484,6 +526,7 @@ DERIVED(AFTER_INVALIDATIONS, 2, server_major() < 17 ? RESOURCE_RELEASE_AFTER_LOC
 CALLBACK(void, ResourceReleaseCallback, (int phase, bool is_commit, bool is_top_level, void *argument))
 CONSTANT(USER_LOCKMETHOD, 2)
 CONSTANT(NoLock, 0)
+CONSTANT(AccessShareLock, 1)
 CONSTANT(RowExclusiveLock, 3)
 CONSTANT(ShareLock, 5)
 CONSTANT(AccessExclusiveLock, 8)
@@ -594,6 +637,7 @@ CONSTANT(PGC_SUSET, 5)
 CONSTANT(PGC_USERSET, 6)
 ASSUME(PGC_BACKEND == 4)
 CONSTANT(PGC_S_DEFAULT, 0)
+CONSTANT(PGC_S_OVERRIDE, 10)
 CONSTANT(PGC_S_SESSION, 13)
 CONSTANT(GUC_ACTION_SET, 0)
 CONSTANT(GUC_ACTION_LOCAL, 1)

@@ -50,7 +50,7 @@ static const struct {
     {"access to library", "",
      "A library runs with all privileges of the server. A project owner can load auto_explain."},
     {"library ", "may not be used as an output plugin",
-     "The platform's operator can allow the plugin: strata start --allow-extensions"},
+     "The platform's operator can allow the plugin with \"strata extensions allow\" or --allow-extensions."},
     {"unrecognized configuration parameter", "\"cron.database_name\"",
      "Preload the library in the project first: \"strata projects update PROJECT --preload pg_cron\"."},
     {"can only create extension in database", "",

@@ -3,6 +3,9 @@
  * script of a trusted extension runs as the bootstrap superuser, and the extension belongs to its creator. When
  * Postgres reads the control file of an extension that compute/admin/extensions.ts lists, the shim appends `trusted =
  * true`.
+ *
+ * The operator's additions are in the file STRATA_ALLOWED_FILE, which is read at each use, so that a change applies to
+ * open sessions. It has a line NAME= for each extension. Text after the sign says why this build's version is unusable.
  */
 #include <stdlib.h>
 #include <string.h>
@@ -15,6 +18,7 @@
 static char trusted[4096]; /* the extensions to mark as trusted, each name enclosed in colons */
 /* why extensions are rejected, as lines of name=reason; the last line has no name and is the default */
 static char refusals[4096];
+static char allowed_file[PATH_MAX], settings_query[4096];
 
 static void take(const char *name, char *to, size_t size)
 {
@@ -27,6 +31,32 @@ void extension_load(void)
 {
 	take("STRATA_EXTENSIONS", trusted, sizeof trusted);
 	take("STRATA_EXTENSION_REFUSALS", refusals, sizeof refusals);
+	take("STRATA_ALLOWED_FILE", allowed_file, sizeof allowed_file);
+	take("STRATA_SETTINGS_QUERY", settings_query, sizeof settings_query);
+}
+
+const char *extension_settings_query(void) { return settings_query[0] == '\0' ? NULL : settings_query; }
+
+/* Returns whether the operator's file lists the extension, and copies the rest of its line to `reason`. */
+static bool is_listed(const char *name, size_t length, char *reason, size_t size)
+{
+	FILE *file = allowed_file[0] == '\0' ? NULL : real.fopen(allowed_file, "re");
+	if (file == NULL)
+		return false;
+	char line[1024];
+	bool is_found = false;
+	while (!is_found && fgets(line, sizeof line, file) != NULL)
+		is_found = strncmp(line, name, length) == 0 && line[length] == '=';
+	fclose(file);
+	if (is_found)
+		snprintf(reason, size, "%.*s", (int)strcspn(line + length + 1, "\n"), line + length + 1);
+	return is_found;
+}
+
+bool extension_is_allowed(const char *name)
+{
+	char reason[2];
+	return is_listed(name, strlen(name), reason, sizeof reason) && reason[0] == '\0';
 }
 
 /*
@@ -39,6 +69,8 @@ bool extension_refusal(const char *message, char *reason, size_t size)
 	const char *name = strchr(message, '"'), *found = NULL;
 	size_t length = name == NULL ? 0 : strcspn(name + 1, "\"");
 	if (length > 0 && length < sizeof line - 3) {
+		if (is_listed(name + 1, length, reason, size))
+			return reason[0] != '\0';
 		snprintf(line, sizeof line, "\n%.*s=", (int)length, name + 1);
 		found = strstr(refusals, line);
 	}
@@ -61,7 +93,10 @@ static bool is_trusted(const char *path)
 	if (name == NULL || (size_t)(path + length - name) >= sizeof wanted)
 		return false;
 	snprintf(wanted, sizeof wanted, ":%.*s:", (int)(path + length - end - name - 1), name + 1);
-	return strstr(trusted, wanted) != NULL || installed_is_main_control(path);
+	if (strstr(trusted, wanted) != NULL || installed_is_main_control(path))
+		return true;
+	wanted[strlen(wanted) - 1] = '\0';
+	return extension_is_allowed(wanted + 1);
 }
 
 FILE *extension_open(const char *path)

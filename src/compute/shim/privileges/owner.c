@@ -12,10 +12,9 @@
  * the script of any extension that an owner creates. The trigger's function would then have all privileges. Event
  * triggers are therefore skipped for superusers and in extension scripts.
  *
- * Background workers of a preloaded library, such as pg_cron's scheduler, may also run as a superuser. A database's
- * owner controls their search path (ALTER DATABASE ... SET search_path), so their statements could resolve to the
- * owner's operators and functions. The shim uses Postgres' namespace search hook to hide user schemas from their
- * unqualified names.
+ * pg_cron's scheduler also runs as a superuser. A database's owner controls its search path (ALTER DATABASE ... SET
+ * search_path), so its statements could resolve to the owner's operators and functions. The shim uses Postgres'
+ * namespace search hook to hide user schemas from its unqualified names.
  */
 #include <stdint.h>
 #include <stdio.h>
@@ -25,13 +24,10 @@
 #include "../server.h"
 #include "privileges.h"
 
-/* OWNER_GROUP, the role to which all project owners belong, must match the name in compute/admin/admin.ts. */
-#define OWNER_GROUP "strata_owner"
-
 static struct {
 	int reassign_owned, create_event_trigger, alter_event_trigger, create_publication, alter_publication, load,
 	    create_extension, alter_extension;
-	int alter_wrapper;
+	int alter_wrapper, grant, revoke;
 } tags;
 
 /*
@@ -46,7 +42,7 @@ static bool is_change_of_owner(const Node *statement)
 	return statement->type == type;
 }
 
-static bool is_owner(Oid role)
+bool is_project_owner(Oid role)
 {
 	Oid group = get_role_oid(OWNER_GROUP, true);
 	return group != 0 && !superuser_arg(role) && has_privs_of_role(role, group);
@@ -58,7 +54,8 @@ static bool is_owner(Oid role)
  */
 static bool may_receive(Oid role)
 {
-	return is_owner(role) || (GetSessionUserId() == BOOTSTRAP_SUPERUSERID && superuser() && !superuser_arg(role));
+	return is_project_owner(role) ||
+	       (GetSessionUserId() == BOOTSTRAP_SUPERUSERID && superuser() && !superuser_arg(role));
 }
 
 static bool owns(Oid role, Oid catalog, Oid object)
@@ -80,18 +77,6 @@ static bool may_create(Oid role)
 	return pg_database_aclcheck(MyDatabaseId, role, ACL_CREATE) == ACLCHECK_OK;
 }
 
-static void execute(const char *query)
-{
-	Oid user;
-	int security;
-	GetUserIdAndSecContext(&user, &security);
-	SetUserIdAndSecContext(user, security | WORK_OF_SHIM);
-	SPI_connect();
-	SPI_execute(query, false, 0);
-	SPI_finish();
-	SetUserIdAndSecContext(user, security);
-}
-
 /*
  * Changes the owner of a publication or event trigger. This runs as a superuser, so the query qualifies every name.
  * Otherwise a user's objects in the search path could be used.
@@ -106,77 +91,8 @@ static void give(Oid catalog, Oid object, Oid owner)
 	        : "UPDATE pg_catalog.pg_event_trigger SET evtowner = %u WHERE oid OPERATOR(pg_catalog.=) "
 	          "%u::pg_catalog.oid",
 	    owner, object);
-	execute(query);
+	execute_as_shim(query);
 	changeDependencyOnOwner(catalog, object, owner);
-}
-
-/*
- * Extensions that project owners get extra privileges on. By default, only superusers can use their functions, the
- * foreign-data wrapper of postgres_fdw and the schema of pg_cron. Owners get the schema with the grant option. The
- * grants are recorded in pg_init_privs, as if the extension's script had made them, so dumps omit them. Owners may also
- * write PostGIS' spatial_ref_sys, as every restore of a dump does.
- */
-static const char *const opened[] = {"amcheck",       "pg_cron", "pg_stat_statements",
-                                     "pg_walinspect", "postgis", "postgres_fdw"};
-
-// clang-format off
-#define OF_EXTENSION(catalog) \
-	"(SELECT objid FROM pg_catalog.pg_depend WHERE classid OPERATOR(pg_catalog.=) " catalog "::pg_catalog.oid" \
-	" AND refclassid OPERATOR(pg_catalog.=) 3079::pg_catalog.oid" \
-	" AND refobjid OPERATOR(pg_catalog.=) %2$u::pg_catalog.oid)"
-#define ADDED(acl, kind, owner, right, may_grant) \
-	"pg_catalog.array_append(coalesce(" acl ", pg_catalog.acldefault('" kind "', " owner "))," \
-	" pg_catalog.makeaclitem(%1$u, " owner ", '" right "', " may_grant "))"
-
-/*
- * A printf format for the SQL that grants privileges on an extension. Its arguments are the OIDs of the owners' group
- * and of the extension.
- */
-static const char grant_to_owners[] =
-	"WITH opened AS (UPDATE pg_catalog.pg_proc SET proacl = " ADDED("proacl", "f", "proowner", "EXECUTE", "false")
-	" WHERE NOT pg_catalog.has_function_privilege(%1$u::pg_catalog.oid, oid, 'EXECUTE')"
-	" AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("1255") " RETURNING oid, proowner)"
-	" UPDATE pg_catalog.pg_init_privs SET initprivs = " ADDED("initprivs", "f", "proowner", "EXECUTE", "false")
-	" FROM opened WHERE objoid OPERATOR(pg_catalog.=) oid AND classoid OPERATOR(pg_catalog.=) 1255::pg_catalog.oid;"
-
-	"WITH opened AS (UPDATE pg_catalog.pg_foreign_data_wrapper"
-	" SET fdwacl = " ADDED("fdwacl", "F", "fdwowner", "USAGE", "false")
-	" WHERE NOT pg_catalog.has_foreign_data_wrapper_privilege(%1$u::pg_catalog.oid, oid, 'USAGE')"
-	" AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("2328") " RETURNING oid, fdwowner)"
-	" INSERT INTO pg_catalog.pg_init_privs"
-	" SELECT oid, 2328, 0, 'e', " ADDED("NULL", "F", "fdwowner", "USAGE", "false") " FROM opened;"
-
-	"WITH opened AS (UPDATE pg_catalog.pg_class SET relacl = pg_catalog.array_append(relacl,"
-	" pg_catalog.format('" OWNER_GROUP "=awd/%%s', relowner::pg_catalog.regrole)::pg_catalog.aclitem)"
-	" WHERE relname OPERATOR(pg_catalog.=) 'spatial_ref_sys'"
-	" AND NOT pg_catalog.aclcontains(relacl, pg_catalog.makeaclitem(%1$u, relowner, 'INSERT', false))"
-	" AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("1259")
-	" RETURNING oid, relacl[pg_catalog.cardinality(relacl)] AS added)"
-	" UPDATE pg_catalog.pg_init_privs SET initprivs = pg_catalog.array_append(initprivs, added)"
-	" FROM opened WHERE objoid OPERATOR(pg_catalog.=) oid AND classoid OPERATOR(pg_catalog.=) 1259::pg_catalog.oid;"
-
-	"WITH opened AS (UPDATE pg_catalog.pg_namespace SET nspacl = " ADDED("nspacl", "n", "nspowner", "USAGE", "true")
-	" WHERE nspacl IS NULL AND oid OPERATOR(pg_catalog.=) ANY " OF_EXTENSION("2615") " RETURNING oid, nspacl)"
-	" INSERT INTO pg_catalog.pg_init_privs SELECT oid, 2615, 0, 'e', nspacl FROM opened";
-// clang-format on
-
-static void open_extension(const char *name)
-{
-	bool is_one = false; /* Check for a NULL `name`, which ALTER EXTENSION … SET SCHEMA passes. */
-	for (size_t i = 0; name != NULL && i < sizeof opened / sizeof *opened; i++)
-		is_one |= strcmp(name, opened[i]) == 0;
-	Oid group = is_one ? get_role_oid(OWNER_GROUP, true) : 0,
-	    extension = group == 0 ? 0 : get_extension_oid(name, true);
-	if (extension == 0)
-		return;
-	char query[8192];
-	snprintf(query, sizeof query, grant_to_owners, group, extension);
-	Oid user;
-	int security;
-	GetUserIdAndSecContext(&user, &security);
-	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
-	execute(query);
-	SetUserIdAndSecContext(user, security);
 }
 
 /*
@@ -219,9 +135,10 @@ static bool may_alter_publication(const AlterPublicationStmt *statement, Oid use
 static int keep_search_path(void)
 {
 	int level = NewGUCNestLevel();
-	execute("SELECT pg_catalog.set_config('search_path', coalesce(pg_catalog.string_agg(pg_catalog.quote_ident(name), "
-	        "', '), ''), true)"
-	        " FROM pg_catalog.unnest(pg_catalog.current_schemas(false)) AS name");
+	execute_as_shim(
+	    "SELECT pg_catalog.set_config('search_path', coalesce(pg_catalog.string_agg(pg_catalog.quote_ident(name), "
+	    "', '), ''), true)"
+	    " FROM pg_catalog.unnest(pg_catalog.current_schemas(false)) AS name");
 	return level;
 }
 
@@ -288,7 +205,7 @@ static void reassign_wrappers(Oid role, Oid owner)
 	         " WHERE classid OPERATOR(pg_catalog.=) catalog AND objid OPERATOR(pg_catalog.=) oid"
 	         " AND deptype OPERATOR(pg_catalog.=) 'o' AND dbid OPERATOR(pg_catalog.=) %3$u::pg_catalog.oid",
 	         owner, role, MyDatabaseId);
-	execute(query);
+	execute_as_shim(query);
 }
 
 /*
@@ -298,7 +215,7 @@ static void reassign_wrappers(Oid role, Oid owner)
 static void reassign(const ReassignOwnedStmt *statement, Oid user, int context)
 {
 	Oid owner = get_rolespec_oid(statement->newrole, true);
-	if (owner == 0 || !is_owner(owner) || !has_privs_of_role(user, owner))
+	if (owner == 0 || !is_project_owner(owner) || !has_privs_of_role(user, owner))
 		return;
 	for (int i = 0; i < statement->roles->length; i++) {
 		Oid role = get_rolespec_oid(list_nth(statement->roles, i), true);
@@ -319,7 +236,7 @@ static void reassign(const ReassignOwnedStmt *statement, Oid user, int context)
 		    "pg_catalog.current_database())",
 		    owner, role, EventTriggerRelationId, PublicationRelationId);
 		SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, context | SECURITY_LOCAL_USERID_CHANGE);
-		execute(query);
+		execute_as_shim(query);
 		reassign_wrappers(role, owner);
 		SetUserIdAndSecContext(user, context);
 	}
@@ -331,7 +248,7 @@ static void set_superuser(Oid role, bool is_superuser)
 	snprintf(query, sizeof query,
 	         "UPDATE pg_catalog.pg_authid SET rolsuper = %s WHERE oid OPERATOR(pg_catalog.=) %u::pg_catalog.oid",
 	         is_superuser ? "true" : "false", role);
-	execute(query);
+	execute_as_shim(query);
 }
 
 /*
@@ -359,14 +276,16 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		tags.alter_extension = GetCommandTagEnum("ALTER EXTENSION");
 		tags.reassign_owned = GetCommandTagEnum("REASSIGN OWNED");
 		tags.alter_wrapper = GetCommandTagEnum("ALTER FOREIGN DATA WRAPPER");
+		tags.grant = GetCommandTagEnum("GRANT");
+		tags.revoke = GetCommandTagEnum("REVOKE");
 		tags.load = GetCommandTagEnum("LOAD");
 	}
 	int tag = CreateCommandTag(planned);
-	if (tag == tags.create_extension || tag == tags.alter_extension) {
-		standard_ProcessUtility(planned, query, read_only, context, parameters, environment, receiver, completion);
-		open_extension(((CreateExtensionStmt *)utility_of(planned).statement)->extname);
-		return;
-	}
+	if (tag == tags.create_extension || tag == tags.alter_extension)
+		return extension_statement_run(planned, query, read_only, context, parameters, environment, receiver,
+		                               completion);
+	if (tag == tags.grant || tag == tags.revoke)
+		return extension_grant_run(planned, query, read_only, context, parameters, environment, receiver, completion);
 	Oid wrapper_owner = tag == tags.alter_wrapper ? restored_wrapper_owner(utility_of(planned).statement) : 0;
 	if (wrapper_owner != 0) {
 		set_superuser(wrapper_owner, true);
@@ -391,7 +310,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		return;
 	if (is_free && tag == tags.reassign_owned)
 		reassign(statement, user, security);
-	bool is_raised = is_free && is_owner(user) && is_allowed(tag, statement, user);
+	bool is_raised = is_free && is_project_owner(user) && is_allowed(tag, statement, user);
 	if (!is_raised) {
 		standard_ProcessUtility(planned, query, read_only, context, parameters, environment, receiver, completion);
 		return;
@@ -443,10 +362,12 @@ static bool is_librarys_superuser(void)
 	       strcmp(GetBackendTypeDesc(MyBackendType), BACKGROUND_WORKER) == 0;
 }
 
+static object_access_hook_type next_access;
+
 static void on_access(int access, Oid catalog, Oid object, int part, void *argument)
 {
-	(void)catalog;
-	(void)part;
+	if (next_access != NULL)
+		next_access(access, catalog, object, part, argument);
 	ObjectAccessNamespaceSearch *search = argument;
 	/*
 	 * Prevent a database's owner from hijacking the queries that a preloaded library runs as the superuser. When
@@ -461,16 +382,18 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 static shmem_startup_hook_type next_start;
 
 /*
- * Runs after Postgres has loaded shared_preload_libraries. Installs the object access hook only if one of those
- * libraries might start background workers. The hook is avoided otherwise, because it makes Postgres recompute the
- * search path on every use.
+ * Runs after Postgres has loaded shared_preload_libraries. Installs the object access hook only for pg_cron. The hook
+ * is avoided otherwise, because it makes Postgres recompute the search path on every use.
  */
 static void on_start(void)
 {
 	next_start();
 	const char *libraries = GetConfigOption("shared_preload_libraries", false, false);
-	if (object_access_hook == NULL && libraries[0] != '\0' && strcmp(libraries, "pg_stat_statements") != 0)
+	if (strstr(libraries, "pg_cron") != NULL) {
+		next_access = object_access_hook;
 		object_access_hook = on_access;
+	}
+	extension_code_install();
 }
 
 void owner_load(void)

@@ -6,6 +6,21 @@
 
 /* ADMIN_ROLE of compute/process/settings.ts. */
 #define ADMIN_ROLE "strata_admin"
+/* OWNER_GROUP of compute/admin/admin.ts, the role to which all project owners belong. */
+#define OWNER_GROUP "strata_owner"
+
+/* --- queries.c --- */
+
+/* The first two columns of a query's first row. A missing value is NULL. */
+struct two_values {
+	const char *first, *second;
+};
+/* Runs SQL under the session's search path, so it must qualify every name and operator. */
+struct two_values execute_as_shim(const char *query);
+/* Runs SQL whose unqualified names all resolve to pg_catalog. */
+struct two_values query_catalogs(const char *query);
+/* Removes users' schemas from the search path. Pass the result to AtEOXact_GUC to restore it. */
+int use_catalog_path(void);
 
 /* --- admin-login.c --- */
 
@@ -19,6 +34,7 @@ void admin_login_install(void);
 /* --- owner.c --- */
 
 void owner_load(void);
+bool is_project_owner(uint32_t role);
 
 /* Installs the hooks of upgrade.c. Called instead of `owner_load` under pg_upgrade. */
 void upgrade_load(void);
@@ -70,6 +86,37 @@ FILE *extension_open(const char *path);
  * configured.
  */
 bool extension_refusal(const char *message, char *reason, size_t size);
+
+/* Returns whether the operator has allowed the extension. */
+bool extension_is_allowed(const char *name);
+/* Returns the query that selects the GRANT for the settings of loaded libraries, or NULL. */
+const char *extension_settings_query(void);
+
+/* --- extension-code.c --- */
+
+/* Call it after Postgres has loaded its libraries, so that its function hook is the last to change a call. */
+void extension_code_install(void);
+/* `owner` is 0 if the function does not exist. */
+struct function_facts {
+	uint32_t owner;
+	bool is_definer, is_compiled;
+};
+struct function_facts facts_of_function(uint32_t function);
+
+/* --- extension-script.c --- */
+
+/* Runs CREATE EXTENSION or ALTER EXTENSION, in place of standard_ProcessUtility. */
+void extension_statement_run(void *planned, const char *query, bool read_only, int context, void *parameters,
+                             void *environment, void *receiver, void *completion);
+/* Returns whether a call of the function would run a user's code with the superuser rights of a script. */
+bool is_user_code_in_script(uint32_t function);
+
+/* --- extension-grants.c --- */
+
+void extension_grant_to_owners(uint32_t extension);
+/* Runs GRANT or REVOKE, in place of standard_ProcessUtility. */
+void extension_grant_run(void *planned, const char *query, bool read_only, int context, void *parameters,
+                         void *environment, void *receiver, void *completion);
 
 /* --- installed.c --- */
 

@@ -5,10 +5,17 @@
 import { JOBS_DATABASE } from '../../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { ControlContext } from '../../core/context.ts';
+import { Settings } from '../../metadata/settings.ts';
+import { changeAllowedExtensions } from '../allowed-extensions.ts';
 import { type ProjectUpdateOptions, refusePgVersion } from '../projects.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 
 export function registerExtensions({ serve, control: { projects, context } }: ApiScope): void {
+  serve('GET /allowed_extensions', () => ({ allowed_extensions: new Settings(context.metadata).allowedExtensions }));
+  serve('PATCH /allowed_extensions', async ({ body }) => ({
+    allowed_extensions: await changeAllowedExtensions(context, body),
+  }));
+
   serve('GET /projects/:project/available_extensions', async ({ params, query }) => {
     const project = projects.get(params.project);
     const pgVersion = Number(query.pg_version ?? project.pg_version);
@@ -63,6 +70,6 @@ export async function checkPreloadLibraries(
   throw new StrataError(
     'bad-request',
     `cannot preload library ${JSON.stringify(missing)} (available: ${names.join(', ') || 'none'}): ` +
-      'the operator can install other libraries and allow them with "strata start --allow-extensions"',
+      'the operator can install other libraries and allow them with "strata extensions allow"',
   );
 }
