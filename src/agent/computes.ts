@@ -28,6 +28,7 @@ import { OLD_LINES } from '../base/log-file.ts';
 import type { Cgroups } from '../compute/cgroups/cgroups.ts';
 import { writeEndedSessions } from '../compute/cgroups/shim-files.ts';
 import { Compute } from '../compute/compute.ts';
+import { readDueJobs } from './due-jobs.ts';
 import type { ComputeEnvironment, ComputeOptions } from '../compute/compute-options.ts';
 import { Bases } from '../compute/pgdata/bases.ts';
 import type { OwnWal } from '../compute/wal/own-wal.ts';
@@ -499,8 +500,10 @@ export class LocalComputes implements ComputeLifecycle {
     await this.requireWriter(endpointId).headLsn();
   }
 
-  async activity(endpointId: string): Promise<ActivitySample> {
-    return this.require(endpointId).activity();
+  async activity(endpointId: string, jobsDatabase?: string): Promise<ActivitySample> {
+    const compute = this.require(endpointId);
+    const jobs = jobsDatabase ? await readDueJobs(compute, jobsDatabase) : undefined;
+    return { ...(await compute.activity()), ...(jobs && { jobs }) };
   }
 
   async maintain(endpointId: string, idleSinceMs: number): Promise<boolean> {

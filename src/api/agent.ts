@@ -81,7 +81,8 @@ export interface ComputeLifecycle {
   tunedSettings(endpointId: string): Promise<readonly TunedSetting[] | undefined>;
   /** Makes a running compute send all its committed WAL to the safekeepers now, so that replicas receive it. */
   sendWal(endpointId: string): Promise<void>;
-  activity(endpointId: string): Promise<ActivitySample>;
+  /** With `jobsDatabase`, the sample includes pg_cron's jobs in that database, which needs a new session. */
+  activity(endpointId: string, jobsDatabase?: string): Promise<ActivitySample>;
   /**
    * Makes an idle compute run its pending autovacuum work. `idleSinceMs` identifies the idle period, and the work is
    * started only once per period. Does not wait for the work, and resolves to true while it is still running.

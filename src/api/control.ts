@@ -482,6 +482,18 @@ export interface ActivitySample {
    * detected, in milliseconds since 1970. Absent if there was none.
    */
   readonly lastVisitMs?: number;
+  /** Present on request, and only from release 0.16.0 on. */
+  readonly jobs?: DueJobs;
+}
+
+/** When the active jobs of pg_cron are due. */
+export interface DueJobs {
+  /** The time until the next minute in which a job may run. Absent if there is none. */
+  readonly nextInMs?: number;
+  /** True if a job was due in the last seconds, and may not have a process yet. */
+  readonly isStarting?: boolean;
+  /** True if a job repeats every few seconds. */
+  readonly hasInterval?: boolean;
 }
 
 /** A project's compute, as a row of the view neon_local_pg.compute_nodes. */

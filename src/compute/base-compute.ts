@@ -249,6 +249,11 @@ export abstract class BaseCompute {
     return this.sessions.activity();
   }
 
+  /** Runs `use` in a short superuser session that does not count as client activity. */
+  visit<T>(database: string, use: (client: Client) => Promise<T>): Promise<T> {
+    return this.sessions.visit(database, use);
+  }
+
   async statistics(): Promise<PostgresStatistics> {
     return this.sessions.statistics();
   }

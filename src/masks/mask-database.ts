@@ -132,7 +132,8 @@ async function write(
   target.useSettings(await readSettings(source));
   // Commit the temporary role of a full copy, so that further sessions can use it.
   await target.releaseLocks();
-  const work = await rowWork(plan, schema, from);
+  const allWork = await rowWork(plan, schema, from);
+  const work = allWork.filter((each) => !each.plan.table.isOfExtension);
 
   const runPhase = (phase: 'additions' | 'restrictions' | 'completions'): Promise<void> => {
     const checksRows = phase === 'restrictions';
@@ -169,6 +170,13 @@ async function write(
       { database, journal, main, insert, onRows, openLane: () => openLane(run, database, target) },
       work,
     );
+  // An extension's script writes rows of its own, so its tables are always replaced as a whole.
+  const configuration = allWork.filter((each) => !work.includes(each)).map((each) => ({ ...each, changes: undefined }));
+  for (const each of configuration) {
+    result.deletedRowCount += (await deleteRows(target, { base, source }, each, secret)).rowCount;
+    await insert(main, each, (count) => onRows(each, count));
+  }
+  work.push(...configuration);
   if (plan.rules.largeObjects === 'keep') {
     if (from === undefined) await copyLargeObjects(source, target);
     else await refreshLargeObjects(base!, source, target, from.pages, from.databaseOid);

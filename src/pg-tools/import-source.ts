@@ -10,6 +10,9 @@ export interface ImportSource {
   readonly tables: number;
   /** The approximate size of the source database's dump as a SQL script. */
   readonly bytes: number;
+  readonly extensions: readonly string[];
+  /** The server's `shared_preload_libraries`, if known. */
+  readonly preloadedLibraries?: string | null;
   /** The source database's properties, if known. */
   readonly properties?: DatabaseProperties;
   /** Runs a query that returns one JSON value. Absent for a file. */

@@ -136,6 +136,8 @@ export interface CutoverResult {
   /** The number of tables that were compared. */
   readonly tableCount: number;
   readonly notes: readonly string[];
+  /** If the source has pg_cron: the settings with which the branch's endpoint runs its jobs. */
+  readonly jobSettings?: Readonly<Record<string, string>> | undefined;
 }
 
 export interface Follower {

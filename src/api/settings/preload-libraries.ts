@@ -19,8 +19,32 @@ export const STATEMENT_STATISTICS = 'pg_stat_statements';
  */
 export const JOB_SCHEDULER = 'pg_cron';
 export const JOBS_DATABASE = 'cron.database_name';
+/** The endpoint setting, `on` or `off`, with which due jobs wake the endpoint (control/scaling/job-wakes.ts). */
+export const WAKE_FOR_JOBS = 'strata.wake_for_jobs';
+export const JOB_WAKES_CLUSTER_VERSION = 17;
 
 export const PRELOAD_LIBRARIES: readonly Omit<PreloadLibrary, 'version'>[] = [
   { name: STATEMENT_STATISTICS, description: 'Tracks how often each statement runs and how long it takes' },
   { name: JOB_SCHEDULER, description: 'Runs statements on a schedule' },
 ];
+
+/** Extensions that work only if their libraries are preloaded. */
+const NEED_PRELOADING = [
+  JOB_SCHEDULER,
+  'pgaudit',
+  'pg_net',
+  'pg_squeeze',
+  'pg_stat_monitor',
+  'pglogical',
+  'timescaledb',
+];
+
+/**
+ * Returns the libraries to preload for a copy of a database with these extensions. `preloaded` is the source's
+ * `shared_preload_libraries`, which not every role can read. pg_stat_statements is left to the user, because preloading
+ * it creates the extension in a schema of Strata's choice.
+ */
+export function librariesFor(extensions: readonly string[], preloaded?: string | null): string[] {
+  const names = new Set([...NEED_PRELOADING, ...(preloaded ?? '').split(/[\s,"]+|\$libdir\/|\.so\b/)]);
+  return extensions.filter((name) => names.has(name) && name !== STATEMENT_STATISTICS);
+}

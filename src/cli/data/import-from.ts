@@ -16,6 +16,7 @@ import { type Restored, restore } from '../../pg-tools/restore/restore.ts';
 import { readScript } from '../../pg-tools/restore/sql-script.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
+import { finishJobs, preloadLibraries } from './import-extensions.ts';
 import type { ImportOptions } from './import-options.ts';
 import { report } from './import-report.ts';
 import { importRoles, readSourceRoles } from './import-roles.ts';
@@ -55,9 +56,10 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
     const target = await openTarget(platform, options, source, existing);
     try {
       await assertEmpty(target, options);
+      await preloadLibraries(context, platform, source, target);
       const roles = sourceRoles && (await importRoles(platform, sourceRoles, target));
       const database = await openDatabase(source, target);
-      const { restored, bytes } = await copy(context, source, target, database.encoding, options.roles, signal, job);
+      const copied = await copy(context, source, target, database.encoding, options.roles, signal, job);
       await roles?.finish();
       await database.finish();
       signal.throwIfAborted();
@@ -66,7 +68,7 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
       // The data is complete, so an interruption only skips the statistics.
       await withSession(target, signal, (client) => client.query('SET statement_timeout = 0; ANALYZE')).catch(() => {});
       const durationMs = context.now() - startedMs;
-      report(context, options, { target, source, database, roles, restored, bytes, durationMs });
+      report(context, options, { target, source, database, roles, ...copied, durationMs });
     } catch (error) {
       throw await cleanUpFailedImport(platform, options, target, error);
     }
@@ -118,7 +120,7 @@ async function copy(
   keepsOwners: boolean,
   signal: AbortSignal,
   job: Job | undefined,
-): Promise<{ restored: Restored; bytes: number }> {
+): Promise<{ restored: Restored; jobNotes: string[]; bytes: number }> {
   const print = throttledPrinter<Progress>(context, (at, elapsedMs) => progressLine(source, at, elapsedMs));
   let progress: Progress = { bytes: 0, table: '', tableCount: 0 };
   const startedMs = context.now();
@@ -132,10 +134,10 @@ async function copy(
     }
   };
   const onTable = (table: string, tableCount: number): void => advance({ table, tableCount });
-  const restored = await withSession(target, signal, (client) =>
-    restore(client, readScript(script()), onTable, keepsOwners, target.applyGrants),
-  );
-  return { restored, bytes: progress.bytes };
+  return withSession(target, signal, async (client) => {
+    const restored = await restore(client, readScript(script()), onTable, keepsOwners, target.applyGrants);
+    return { restored, jobNotes: await finishJobs(client, source, target), bytes: progress.bytes };
+  });
 }
 
 /** Runs `use` in a session of the target. The signal ends the session and its statement. */

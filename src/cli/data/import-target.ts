@@ -208,9 +208,9 @@ export async function openDatabase(source: ImportSource, target: Target): Promis
   }
   // Apply the database's settings before restoring the dump, because functions that run during the restore may need
   // them. Wait until after the restore to apply `default_transaction_read_only`, timeouts and the other properties,
-  // because they could block the import's connections or writes.
+  // because they could block the import's connections or writes. PostGIS cannot be created while pgaudit logs.
   const isEarly = ({ kind, name: of }: PropertyStatement): boolean =>
-    kind === 'SETTING' && !/^(?:default_transaction_read_only|\w+_timeout)\b/.test(of);
+    kind === 'SETTING' && !/^(?:default_transaction_read_only|\w+_timeout|pgaudit)\b/.test(of);
   const failed = new Set((await make(different.filter(isEarly))).map((each) => each.name));
   // An extension's settings need the extension, so try again after the restore.
   const rest = different.filter((each) => !isEarly(each) || failed.has(each.name));

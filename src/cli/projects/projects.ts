@@ -260,7 +260,7 @@ function settingsOf({ enableLogicalReplication, preload }: CreateOptions): Recor
   };
 }
 
-async function restartActive(scope: ProjectScope, context: CliContext): Promise<void> {
+export async function restartActive(scope: ProjectScope, context: CliContext): Promise<void> {
   const { api, project } = scope;
   for (const { id, current_state: state, pending_state: pending } of await listEndpoints(api, project)) {
     // Restart endpoints that are active or still starting, because both have the old settings.

@@ -90,7 +90,7 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
         .catch(() => {}),
     replicaLagBytes: async (id) => optional(id)?.replicaLagBytes(id),
     sendWal: async (id) => required(id).sendWal(id),
-    activity: async (id) => required(id).activity(id),
+    activity: async (id, ...rest) => required(id).activity(id, ...rest),
     showNodes: (endpointIds, nodes) => {
       for (const [node, ids] of Map.groupBy(endpointIds, (id) => table.agentOf(id))) {
         if (node?.state !== 'up') continue;

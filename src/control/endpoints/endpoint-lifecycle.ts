@@ -9,6 +9,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { type CatalogSpec, MEMORY_REASON, type StartedCompute } from '../../api/control.ts';
 import { EnteringClients } from '../../api/gateway/entering-clients.ts';
 import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
+import { JOBS_DATABASE } from '../../api/settings/preload-libraries.ts';
 import type { Admission, RunningCompute } from '../../api/wake.ts';
 import { isDiskFull } from '../../base/disk/disk-space.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -33,6 +34,7 @@ import type { ComputeSpecs } from './compute-specs.ts';
 import { type EndpointChange, type EndpointOptions, type EndpointRecords, refsOf } from './endpoint-records.ts';
 import { inheritHotPages } from './hot-pages.ts';
 import { PendingStart } from './pending-start.ts';
+import { ownSettingsOf, wakesForJobs } from './pg-settings.ts';
 import { RecentHangs } from './recent-hangs.ts';
 import type { ShardEndpoints } from './shard-endpoints.ts';
 import { ShardStarts } from './shard-starts.ts';
@@ -300,6 +302,7 @@ export class EndpointLifecycle {
       this.#starting.delete(endpointId);
       const stop = async (): Promise<void> => {
         if (await this.#suspendActive(endpointId)) this.wakes.noteInterruption(endpointId);
+        this.#records.forgetNextJob(endpointId);
         stopped.add(endpointId);
         await goOn();
       };
@@ -667,6 +670,7 @@ export class EndpointLifecycle {
         const at = now();
         metadata.update('endpoints', endpointId, { state: 'active', started_at: at, last_active: at, updated_at: at });
         this.#clearPending(endpointId, 'active');
+        this.#records.forgetNextJob(endpointId);
         if (catalog !== undefined) this.#observer.store(branchId, catalog, applied);
         if (hasMovedIds) {
           metadata.run(
@@ -706,19 +710,30 @@ export class EndpointLifecycle {
     return true;
   }
 
-  #suspendNow(operationId: string, endpointId: string): Promise<void> {
+  /** Returns no column if the jobs cannot be read, so that their time stays unknown. */
+  async #readNextJob(endpoint: EndpointRow): Promise<Partial<Pick<EndpointRow, 'next_job_at'>>> {
+    const { computes, now } = this.#context;
+    const sample = await computes.activity(endpoint.id, ownSettingsOf(endpoint)[JOBS_DATABASE]).catch(() => undefined);
+    if (sample?.jobs === undefined) return {};
+    const inMs = sample.jobs.hasInterval === true ? 0 : sample.jobs.nextInMs;
+    return { next_job_at: inMs === undefined ? null : now() + inMs };
+  }
+
+  async #suspendNow(operationId: string, endpointId: string): Promise<void> {
     const { operations, computes, metadata, now } = this.#context;
     const work = async () => {
       const endpoint = this.#records.row(endpointId);
       // Copy the branch's roles and databases from Postgres to the metadata one last time before the suspend. No new
       // client can connect and change them now.
       if (endpoint?.type === 'read_write') await this.#observer.refresh(endpoint.branch_id);
+      const nextJob = endpoint !== undefined && wakesForJobs(endpoint) ? await this.#readNextJob(endpoint) : {};
       await computes.suspend(endpointId);
+      return nextJob;
     };
-    return operations.run(operationId, work, {
-      onFinished: () => {
+    await operations.run(operationId, work, {
+      onFinished: (nextJob) => {
         const at = now();
-        metadata.update('endpoints', endpointId, { state: 'idle', suspended_at: at, updated_at: at });
+        metadata.update('endpoints', endpointId, { state: 'idle', suspended_at: at, updated_at: at, ...nextJob });
         this.#clearPending(endpointId, 'idle');
       },
       onFailed: () => this.#clearPending(endpointId, 'idle'),

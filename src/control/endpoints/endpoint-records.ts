@@ -16,6 +16,7 @@ import { sizeLimitCu } from '../quotas/compute-quotas.ts';
 import { endpointForClient } from './client-endpoint.ts';
 import { hasSizeOptions, sizeColumns, sizeLimits, type SizeOptions } from './compute-size.ts';
 import { newEndpointAddress } from './endpoint-addresses.ts';
+import { unknownNextJob } from './pg-settings.ts';
 import { NEVER_SUSPEND } from './suspend.ts';
 
 /** The `creation_source` that Neon reports for an endpoint that a user created. */
@@ -36,6 +37,15 @@ const ofBranch = prepared((branchId: Parameter<string>) =>
 const activeEndpoints = endpoints.where('state', '=', lit('active')).where('deleted_at', 'is', null);
 const active = prepared(() => activeEndpoints);
 const activeReplicas = prepared(() => activeEndpoints.where('type', '=', lit('read_only')));
+const dueForJobs = prepared((atMs: Parameter<number>) =>
+  endpoints
+    .where('next_job_at', '<=', atMs)
+    .where('type', '=', lit('read_write'))
+    .where('state', '=', lit('idle'))
+    .where('pending_state', 'is', null)
+    .where('disabled', '=', lit(0))
+    .where(IS_VISIBLE_ENDPOINT),
+);
 const stoppedSubscribers = prepared(() =>
   endpoints
     .where('subscriptions', '<>', lit('[]'))
@@ -131,6 +141,18 @@ export class EndpointRecords {
    */
   missed(): EndpointRow[] {
     return this.#context.metadata.all(stoppedSubscribers());
+  }
+
+  /** Returns the idle endpoints that a scheduled job must wake by the given time. */
+  dueBy(atMs: number): EndpointRow[] {
+    return this.#context.metadata.all(dueForJobs(atMs));
+  }
+
+  /** Call it before the endpoint's jobs can change without a suspend that reads them. */
+  forgetNextJob(endpointId: string): void {
+    const row = this.row(endpointId);
+    const change = row && unknownNextJob(row);
+    if (change?.next_job_at !== row?.next_job_at) this.#context.metadata.update('endpoints', endpointId, change!);
   }
 
   /** Returns the names of the branch's known subscriptions, as a JSON array. */
@@ -263,6 +285,7 @@ export class EndpointRecords {
       };
       const given = Object.entries(change).filter(([, value]) => value !== undefined);
       metadata.update('endpoints', row.id, Object.fromEntries(given) as Partial<EndpointRow>);
+      if (options.settings !== undefined) this.forgetNextJob(row.id);
       this.limitSize(this.get(projectId, endpointId));
       return operations.begin('apply_config', { projectId, branchId: row.branch_id, endpointId }, 'finished');
     });
@@ -276,9 +299,11 @@ export function refsOf(row: EndpointRow): { projectId: string; branchId: string;
 /** Returns a new endpoint's columns from the request's options, falling back to the project's defaults. */
 function askedColumns(project: ProjectRow, options: EndpointOptions) {
   const defaults = JSON.parse(project.default_endpoint_settings) as EndpointOptions;
+  const settings = settingsJson(options.settings ?? {});
   return {
     name: options.name ?? null,
-    settings: settingsJson(options.settings ?? {}),
+    settings,
+    ...unknownNextJob({ settings }),
     ...sizeColumns(sizeLimits(options, defaults)),
     suspend_timeout_seconds: options.suspend_timeout_seconds ?? defaults.suspend_timeout_seconds ?? 0,
     pooler_enabled: options.pooler_enabled ? 1 : 0,

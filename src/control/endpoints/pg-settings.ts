@@ -6,6 +6,7 @@ import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
 import { ENDPOINT_SETTINGS, type PgSettings, SETTING_LIMITS } from '../../api/settings/endpoint-settings.ts';
 import { EXTENSIONS_CLUSTER_VERSION } from '../../api/settings/extensions.ts';
 import { isLibrarySetting } from '../../api/settings/library-settings.ts';
+import { JOB_WAKES_CLUSTER_VERSION, JOBS_DATABASE, WAKE_FOR_JOBS } from '../../api/settings/preload-libraries.ts';
 import { READ_ONLY_SETTINGS } from '../../api/settings/read-only-settings.ts';
 import {
   BASE_BUFFERS_BYTES,
@@ -48,6 +49,8 @@ async function checkPgSettings<T extends object>(
   if (obstacle) throw new StrataError('conflict', `cannot set ${ofLibrary}, because ${obstacle}`);
   const { shared_buffers: buffers } = checked;
   if (buffers !== undefined) await checkBuffers(context, buffers, size?.autoscaling_limit_min_cu);
+  const tooOld = checked[WAKE_FOR_JOBS] && clusterVersionObstacle(context.metadata, JOB_WAKES_CLUSTER_VERSION);
+  if (tooOld) throw new StrataError('conflict', `cannot set ${WAKE_FOR_JOBS}, because ${tooOld}`);
   await context.computeAdmin.checkSettings(pgVersion, checked);
   return { ...settings, pg_settings: checked };
 }
@@ -100,6 +103,8 @@ function textOf(name: string, value: unknown): string {
   }
   const [takes, words] = READ_ONLY_SETTINGS.get(name) ?? [];
   if (takes?.(text) === false) throw new StrataError('bad-request', `${name} must be ${words}, not ${text}`);
+  if (name === WAKE_FOR_JOBS && text !== 'on' && text !== 'off')
+    throw new StrataError('bad-request', `${name} must be on or off, not ${text}`);
   const [least, most] = SETTING_LIMITS[name] ?? [-Infinity, Infinity];
   if (SETTING_LIMITS[name] !== undefined && !(Number(text) >= least && Number(text) <= most)) {
     throw new StrataError('bad-request', `${name} must be between ${least} and ${most}, not ${text}`);
@@ -130,13 +135,29 @@ export async function withDefaultPgSettings<T extends { readonly default_endpoin
 
 /** Returns the endpoint's effective Postgres settings. */
 export function pgSettingsOf(project: ProjectRow, endpoint: EndpointRow): PgSettings {
-  const read = (json: string) => (JSON.parse(json) as { readonly pg_settings?: PgSettings | null }).pg_settings ?? {};
-  const settings = { ...read(project.default_endpoint_settings), ...read(endpoint.settings) };
+  const settings = { ...ownSettingsOf({ settings: project.default_endpoint_settings }), ...ownSettingsOf(endpoint) };
   return Object.fromEntries(Object.entries(settings).filter(([name]) => isSetting(name)));
 }
 
+/** Returns the endpoint's Postgres settings, without the project's defaults. */
+export function ownSettingsOf({ settings }: Pick<EndpointRow, 'settings'>): PgSettings {
+  return (JSON.parse(settings) as { readonly pg_settings?: PgSettings | null }).pg_settings ?? {};
+}
+
+export function wakesForJobs(endpoint: Pick<EndpointRow, 'settings'>): boolean {
+  const settings = ownSettingsOf(endpoint);
+  return settings[WAKE_FOR_JOBS] === 'on' && settings[JOBS_DATABASE] !== undefined;
+}
+
+/** Returns the column for an endpoint whose jobs may change, or have not been read yet. */
+export function unknownNextJob(endpoint: Pick<EndpointRow, 'settings'>): Pick<EndpointRow, 'next_job_at'> {
+  return { next_job_at: wakesForJobs(endpoint) ? 0 : null };
+}
+
 function isSetting(name: string): boolean {
-  return ENDPOINT_SETTINGS.has(name) || READ_ONLY_SETTINGS.has(name) || isLibrarySetting(name);
+  return (
+    ENDPOINT_SETTINGS.has(name) || READ_ONLY_SETTINGS.has(name) || isLibrarySetting(name) || name === WAKE_FOR_JOBS
+  );
 }
 
 /**

@@ -14,6 +14,7 @@ import type {
   Leftover,
   SourceRequest,
 } from '../../api/v2/follow/follows.ts';
+import type { PgSettings } from '../../api/settings/endpoint-settings.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { reportProgress } from '../../base/request-progress.ts';
 import { within } from '../../base/time-limit.ts';
@@ -35,6 +36,7 @@ import { describeFinding, type FollowRun, targetDatabase } from './follow-run.ts
 import { replaceTimeline } from './new-copy.ts';
 import { platformFacts } from './platform-facts.ts';
 import { loadSourceCode } from './source-code.ts';
+import { addLibraries, availableLibraries, startJobs } from './source-libraries.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
 
 const CLUSTER_VERSION = 8;
@@ -44,6 +46,14 @@ export interface FollowParts extends BranchParts {
   readonly projects: Projects;
   readonly deletedProjects: DeletedProjects;
   readonly pastBranches: PastBranches;
+}
+
+interface Plan {
+  readonly copy: NewCopy;
+  readonly report: FollowCheck;
+  readonly pgVersion: number;
+  /** The libraries to preload. */
+  readonly libraries: readonly string[];
 }
 
 export class Follows {
@@ -88,7 +98,7 @@ export class Follows {
     if (obstacle !== undefined) throw new StrataError('conflict', `cannot follow a source yet, because ${obstacle}`);
     const { name, restricted = true } = request;
     const asked = await checkRequestOf(request);
-    const { copy, report, pgVersion } = await this.#plan(asked);
+    const { copy, report, pgVersion, libraries } = await this.#plan(asked);
     const isLogical = copy.method === 'logical';
     const template = isLogical ? await context.storage.ensureTemplate(pgVersion) : undefined;
     let row: FollowRow | undefined;
@@ -102,6 +112,7 @@ export class Follows {
           throw new StrataError('conflict', `project ${name} already follows a source: choose another name`);
         }
         row = this.records.insert(branch, copy, request.copy_jobs);
+        addLibraries(metadata, branch.project_id, libraries);
         catalog.insertDatabase(branch.id, databaseOf(copy), DEFAULT_ROLE_NAME);
         metadata.update('branches', branch.id, {
           ...protectionOf(metadata, { restricted }),
@@ -172,7 +183,7 @@ export class Follows {
   /** Starts a new copy in the background. `exclusions` replaces the previous ones. */
   copyAgain(projectId: string, exclusions: ExclusionNames | undefined, copyJobs?: number): Promise<Leftover[]> {
     return this.#exclusively(projectId, 'a new copy', async (row, branch) => {
-      const { copy, pgVersion } = await this.#plan({
+      const { copy, pgVersion, libraries } = await this.#plan({
         source: this.records.sourceOf(row),
         method: row.method,
         pgVersion: row.method === 'logical' ? branch.pg_version : undefined,
@@ -180,6 +191,7 @@ export class Follows {
       });
       const onSwapped = (swapped: BranchRow): void => {
         this.records.end(row.id);
+        addLibraries(this.#parts.context.metadata, projectId, libraries);
         this.records.insert(swapped, copy, copyJobs ?? row.copy_jobs);
       };
       const empty = { pgVersion, database: databaseOf(copy), onSwapped };
@@ -218,7 +230,7 @@ export class Follows {
         assertAccepted(result.notes, acceptedNotes);
         signal.throwIfAborted();
         await job.step('switch');
-        await this.#withEngineStopped(row, branch, () => this.#makeWritable(row, branch, job));
+        await this.#withEngineStopped(row, branch, () => this.#makeWritable(row, branch, job, result.jobSettings));
         return { ...result, left: await this.reconciler.settle(projectId) };
       });
     });
@@ -254,7 +266,7 @@ export class Follows {
   }
 
   /** The branch's endpoint keeps its ID and address, so its connection string stays valid. */
-  async #makeWritable(row: FollowRow, branch: BranchRow, cutover?: Job): Promise<void> {
+  async #makeWritable(row: FollowRow, branch: BranchRow, cutover?: Job, jobSettings?: PgSettings): Promise<void> {
     const { context, endpoints } = this.#parts;
     const { metadata, storage, now } = context;
     const change = (): void => {
@@ -267,10 +279,11 @@ export class Follows {
         catalog_is_seen: 0,
         updated_at: now(),
       });
+      const first = endpoints.records.ofBranch(branch.id).find((each) => replicaOf(each) === undefined);
+      if (first !== undefined && jobSettings !== undefined) startJobs(metadata, first, jobSettings);
       if (row.method === 'physical') return;
       const writer = endpoints.records.writerOf(branch.id)!;
       endpoints.lifecycle.remove(writer, { isStopped: true });
-      const first = endpoints.records.ofBranch(branch.id).find((each) => replicaOf(each) === undefined);
       if (first === undefined) return;
       metadata.update('endpoints', first.id, { type: 'read_write', updated_at: now() });
       context.computeFiles.moveCache?.(writer.id, first.id);
@@ -309,15 +322,17 @@ export class Follows {
   }
 
   /** Runs the check. Throws `bad-request` with its obstacles if no method is possible. */
-  async #plan(request: CheckRequest): Promise<{ copy: NewCopy; report: FollowCheck; pgVersion: number }> {
-    const { report, exclusions } = await this.#check(request);
+  async #plan(request: CheckRequest): Promise<Plan> {
+    const { report, exclusions, libraries: needed } = await this.#check(request);
     if (report.method === undefined) {
       const obstacles = report.methods[0]!.findings.filter(({ kind }) => kind === 'obstacle');
       const reasons = obstacles.map(describeFinding);
       throw new StrataError('bad-request', `cannot follow ${report.source}: ${reasons.join('; ')}`);
     }
     const source = { connection: request.source, label: report.source };
-    return { copy: { method: report.method, source, exclusions }, report, pgVersion: report.pg_version! };
+    const pgVersion = report.pg_version!;
+    const libraries = await availableLibraries(this.#parts.context, pgVersion, needed);
+    return { copy: { method: report.method, source, exclusions }, report, pgVersion, libraries };
   }
 }
 

@@ -153,6 +153,8 @@ export function disableSubscriptions(copy: Statements): void {
     })),
   );
   copy.run(db.updateTable('endpoints').set({ subscriptions: '[]' }).where('subscriptions', '<>', lit('[]')));
+  // The original platform may still run the scheduled jobs, so they wake an endpoint only after its first start.
+  copy.run(db.updateTable('endpoints').set({ next_job_at: null }).where('next_job_at', 'is not', null));
 }
 
 /** Leaves the slots of subscriptions and follows to another platform. `message` says why following has stopped. */

@@ -743,4 +743,9 @@ export const MIGRATIONS: readonly string[] = [
   CREATE INDEX branches_owner_user ON branches (owner_user_id) WHERE owner_user_id IS NOT NULL;
   CREATE INDEX branches_owner_key ON branches (owner_key_id) WHERE owner_key_id IS NOT NULL;
   `,
+  // This migration adds the time of an endpoint's next scheduled job.
+  `
+  ALTER TABLE endpoints ADD COLUMN next_job_at INTEGER;
+  CREATE INDEX endpoints_next_job ON endpoints (next_job_at) WHERE next_job_at IS NOT NULL;
+  `,
 ];

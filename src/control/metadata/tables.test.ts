@@ -102,6 +102,7 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
     updated_at: 'number',
     deleted_at: 'number | null',
     subscriptions: 'string',
+    next_job_at: 'number | null',
     suspended_by_user: 'number',
     address: 'string | null',
     size_cu: 'number | null',

@@ -413,6 +413,8 @@ interface EndpointsTable {
    * (idle-monitor.ts).
    */
   readonly subscriptions: string;
+  /** When the next job is due that wakes the endpoint (job-wakes.ts). 0 if that is unknown, and null if none does. */
+  readonly next_job_at: number | null;
   /** 1 if a user suspended the endpoint. Cleared by the next start. */
   readonly suspended_by_user: number;
   readonly creation_source: string;

@@ -1,7 +1,7 @@
 /**
  * Polls the active endpoints, and suspends the idle ones as suspend.ts decides. It also restarts endpoints that stopped
  * with enabled subscriptions, after a crash or a platform restart: no client would wake them, and the publisher retains
- * WAL for them.
+ * WAL for them. job-wakes.ts does the same for scheduled jobs.
  *
  * Endpoints are checked independently. An unresponsive compute is checked again only after its previous check has
  * ended.
@@ -12,6 +12,7 @@ import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { EndpointRow } from '../metadata/metadata.ts';
 import { decideSuspend, effectiveSuspendTimeout, NEVER_SUSPEND, type SuspendDecision } from '../endpoints/suspend.ts';
+import { JobWakes } from './job-wakes.ts';
 
 const POLL_INTERVAL_MS = 2000;
 /** The time between the checks of two endpoints. It shrinks only if a round would exceed `ROUND_MS_MAX`. */
@@ -33,6 +34,7 @@ const CATALOG_REFRESH_MS = 20_000;
 export class IdleMonitor {
   readonly #context: ControlContext;
   readonly #endpoints: Endpoints;
+  readonly #jobs: JobWakes;
   readonly #lastActiveMs = new Map<string, number>();
   readonly #catalogLooks = new Map<string, { readonly lsn: string | undefined; readonly atMs: number }>();
   #timer: NodeJS.Timeout | undefined;
@@ -46,6 +48,7 @@ export class IdleMonitor {
   constructor(context: ControlContext, endpoints: Endpoints) {
     this.#context = context;
     this.#endpoints = endpoints;
+    this.#jobs = new JobWakes(context, endpoints);
   }
 
   start(intervalMs: number = POLL_INTERVAL_MS): void {
@@ -69,6 +72,7 @@ export class IdleMonitor {
    */
   async poll(gapMs = 0): Promise<void> {
     for (const endpoint of this.#endpoints.records.missed()) this.#restart(endpoint);
+    this.#jobs.wakeDue();
     this.#endpoints.lifecycle.wakes.check();
     const active = this.#endpoints.records.active();
     this.#endpoints.nodes.push(active);
@@ -120,12 +124,12 @@ export class IdleMonitor {
     if (this.#context.now() - (endpoint.started_at ?? 0) >= STABLE_AFTER_MS) this.#restarts.delete(endpoint.id);
     const decision = await this.#decide(endpoint);
     await this.#refreshCatalog(endpoint, decision.lsn);
-    if (decision.kind === 'stay') return;
+    if (decision.kind === 'stay' || this.#jobs.isKnownToBeNeeded(endpoint.id)) return;
     // Run the compute's maintenance outside the endpoint's mutex, so that clients do not wait for it.
     if (await this.#context.computes.maintain(endpoint.id, decision.lastActiveMs)) return;
     const suspended = await this.#endpoints.lifecycle.suspendIf(
       endpoint.id,
-      async () => (await this.#decide(endpoint)).kind === 'suspend',
+      async () => (await this.#decide(endpoint)).kind === 'suspend' && !(await this.#jobs.isNeeded(endpoint)),
     );
     if (suspended) this.#context.log.info({ endpointId: endpoint.id }, 'idle endpoint suspended');
   }

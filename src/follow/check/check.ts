@@ -5,6 +5,7 @@
 import type { FollowExclusions, FollowFinding, FollowMethod, SourceConnection } from '../../api/follow/follower.ts';
 import type { Extension, PackageBuild } from '../../api/settings/extensions.ts';
 import type { ExclusionNames, FollowCheck } from '../../api/v2/follow/follows.ts';
+import { librariesFor } from '../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../base/errors.ts';
 import { checkPhysical } from '../physical/check.ts';
 import type { PlatformBuilds } from '../physical/contents.ts';
@@ -34,6 +35,8 @@ export interface PlatformFacts extends PlatformBuilds {
 export interface CheckResult {
   readonly report: FollowCheck;
   readonly exclusions: FollowExclusions;
+  /** The libraries that a logical copy must preload for its extensions. */
+  readonly libraries: readonly string[];
 }
 
 const CREATED: Readonly<Record<FollowMethod, readonly string[]>> = {
@@ -78,7 +81,11 @@ export async function checkSource(request: CheckRequest, platform: PlatformFacts
     methods,
     role_sql: dedicatedRoleSql(facts, followedTables(facts, leftOut)),
   };
-  return { report, exclusions };
+  const extensions = facts.extensions.flatMap(({ name, schema }) =>
+    exclusions.extensions.includes(name) || exclusions.schemas.includes(schema) ? [] : name,
+  );
+  const libraries = method === 'logical' ? librariesFor(extensions, facts.preloadedLibraries) : [];
+  return { report, exclusions, libraries };
 }
 
 async function factsOf(source: SourceConnection): Promise<SourceFacts> {

@@ -60,6 +60,8 @@ export interface SourceFacts {
   /** Describes the server's WAL positions, if they cannot be compared with each other. */
   readonly incomparablePositions?: string;
   readonly schemas: readonly string[];
+  /** `shared_preload_libraries`, if the role can read it. */
+  readonly preloadedLibraries?: string | null;
   readonly extensions: readonly { readonly name: string; readonly schema: string }[];
   readonly tables: readonly SourceTable[];
   /** The sequences that the role cannot read. `table` is the qualified name of the table that owns the sequence. */
@@ -111,6 +113,7 @@ const FACTS = `
     current_setting('wal_level') = 'logical' OR current_setting('wal_level') = 'replica'
       AND current_setting('effective_wal_level', true) IS NOT NULL AS "canDecode",
     (SELECT setting FROM pg_settings WHERE name = 'output_plugin_libraries') AS "allowedPlugins",
+    (SELECT setting FROM pg_settings WHERE name = 'shared_preload_libraries') AS "preloadedLibraries",
     EXISTS (SELECT FROM pg_available_extensions WHERE name IN ('citext', 'pgcrypto')) AS "hasContrib",
     (SELECT count(*)::int FROM pg_replication_slots) AS "slotCount",
     current_setting('max_replication_slots')::int AS "slotsMax",

@@ -12,9 +12,10 @@ export async function checkBatch(
   lsn: Lsn,
   xids: readonly number[] = [],
 ): Promise<'definitions' | 'data' | undefined> {
-  const { probe, state, privileges, indexBuilds, settings } = parts;
+  const { probe, state, privileges, indexBuilds, settings, configuration } = parts;
   if ((await probe.fingerprint(xids)) !== state.summary.fingerprint) return 'definitions';
   if ((await privileges.haveChanged('roles')) || (await indexBuilds.haveChanged())) return 'definitions';
   await settings.follow();
+  if (await configuration.hasChanged()) return 'data';
   return (await new UnstreamedChanges(parts).occurBefore(lsn)) ? 'data' : undefined;
 }

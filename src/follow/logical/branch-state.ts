@@ -31,6 +31,14 @@ const FORMAT_VERSION = 3;
 const OLDEST_VERSION = 2;
 const OBJECT = 'object ';
 
+export type FollowedSequence = Pick<Sequence, 'oid' | 'name' | 'isAscending'>;
+
+/** A table or sequence of an extension's configuration (derived/extension-configuration.ts), as it was last copied. */
+export interface CopiedConfiguration {
+  readonly version: string;
+  readonly notes: readonly string[];
+}
+
 export interface Summary {
   readonly version: number;
   /**
@@ -48,7 +56,9 @@ export interface Summary {
   readonly copied?: Mark;
   /** The keys of the branch's schema objects, in dependency order. */
   readonly order: readonly string[];
-  readonly sequences: readonly Sequence[];
+  readonly sequences: readonly FollowedSequence[];
+  /** By qualified name. Absent before release 0.16.0. */
+  readonly configuration?: Readonly<Record<string, CopiedConfiguration>>;
   readonly activity: Activity;
   /** `ObjectsVersion.text`, and a snapshot whose writes to large objects the branch has, unless that is empty. */
   readonly largeObjects?: string;

@@ -187,6 +187,7 @@ export class Cutover implements AsyncDisposable {
   async #writers(): Promise<string[]> {
     const { probe, state } = this.#parts;
     const tables = state.objects().flatMap(({ oid, table, copy }) => (table || copy ? oid : []));
+    tables.push(...this.#parts.configuration.tableOids);
     return (await writersOf(probe.client, [LARGE_OBJECTS, ...tables])).map(({ description }) => description);
   }
 
@@ -197,7 +198,7 @@ export class Cutover implements AsyncDisposable {
   async #writeMark(): Promise<string> {
     const { applier, probe, sequences, state } = this.#parts;
     const values = [...(await sequences.readAll(state.summary.sequences))];
-    const unstreamed = [await probe.activity(), await probe.unloggedWrites()];
+    const unstreamed = [await probe.activity(), await probe.unloggedWrites(), state.summary.configuration];
     return JSON.stringify([applier.changeCount, await probe.fingerprint(), values, unstreamed]);
   }
 }

@@ -140,18 +140,19 @@ export class LogicalEngine implements Following {
     signal: AbortSignal,
   ): Promise<CutoverResult> {
     if (this.#cutover !== undefined) throw new StrataError('locked', 'a cutover is already in progress');
-    const { promise, resolve, reject } = Promise.withResolvers<number>();
+    const { promise, resolve, reject } = Promise.withResolvers<Omit<CutoverResult, 'notes'>>();
     this.#cutover = async () => {
-      const run = async (): Promise<number> => {
+      const run = async () => {
         await using cutover = new Cutover(this, options, signal);
-        return await cutover.run(onStep);
+        const tableCount = await cutover.run(onStep);
+        const jobSettings = await this.parts.configuration.jobSettings();
+        return { tableCount, ...(jobSettings && { jobSettings }) };
       };
       await this.parts.privileges.duringCutover(run).then(resolve, reject);
       this.#cutover = undefined;
     };
     signal.addEventListener('abort', () => reject(signal.reason), { once: true });
-    const tableCount = await Promise.race([promise, this.#ended.promise]);
-    return { tableCount, notes: this.#notes };
+    return { ...(await Promise.race([promise, this.#ended.promise])), notes: this.#notes };
   }
 
   async catchUp(signal: AbortSignal): Promise<void> {
@@ -313,6 +314,7 @@ export class LogicalEngine implements Following {
         BATCH_INTERVAL_MS,
         CHECK_PAUSE_FACTOR * this.#checkMs,
         this.parts.objectWatch.pauseMs,
+        this.parts.configuration.pauseMs,
         BATCH_MS_PER_SEQUENCE * state.summary.sequences.length,
       );
       await backlog.gather(

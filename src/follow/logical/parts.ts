@@ -6,6 +6,7 @@ import { LargeObjectWatch } from './copy/large-object-watch.ts';
 import { RowSnapshots } from './copy/row-snapshot.ts';
 import { Staging } from './copy/staging.ts';
 import { TableReader } from './copy/table-reader.ts';
+import { ExtensionConfiguration } from './derived/extension-configuration.ts';
 import { FollowedSettings } from './derived/followed-settings.ts';
 import { IndexBuilds } from './derived/index-builds.ts';
 import { Statistics } from './derived/statistics.ts';
@@ -44,6 +45,7 @@ export interface Parts extends Connections {
   readonly sequences: Sequences;
   readonly privileges: FollowedPrivileges;
   readonly settings: FollowedSettings;
+  readonly configuration: ExtensionConfiguration;
   readonly indexBuilds: IndexBuilds;
   readonly statistics: Statistics;
   readonly objectWatch: LargeObjectWatch;
@@ -72,6 +74,7 @@ export async function assembleParts(connections: Connections, encoding: string):
     applier: new Applier({ target, written, state, backlog, decoder }),
     sequences: new Sequences(probe, target),
     settings: new FollowedSettings(sessions.source, probe.client, target, state, scope),
+    configuration: new ExtensionConfiguration(probe, target, state, scope),
     indexBuilds: new IndexBuilds(probe.client, state),
     statistics: new Statistics(target, state, written.changeCounts, connections.log),
     privileges: new FollowedPrivileges(probe, target, state, scope),

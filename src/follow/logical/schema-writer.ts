@@ -186,7 +186,8 @@ export class SchemaWriter {
     if (failure === undefined) return undefined;
     const message = `could not create ${describeObject(object)}: ${failure}`;
     if (kind === 'EXTENSION') {
-      throw new StrataError('conflict', `${message}: install it, or run ${copyWithout('extension', name)}`);
+      const remedy = /preload/.test(failure) ? 'preload it with "strata projects update --preload"' : 'install it';
+      throw new StrataError('conflict', `${message}: ${remedy}, or run ${copyWithout('extension', name)}`);
     }
     const isExpected =
       lacking !== undefined ||

@@ -7,6 +7,7 @@ import type { Sequence } from '../../pg-tools/schema/catalog.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { arrayLiteral } from '../../postgres/sql-text.ts';
 import { MUST_CONTINUE } from '../source/sequence-use.ts';
+import type { FollowedSequence } from './branch-state.ts';
 import { PreparedStatements } from './source/prepared.ts';
 import type { Probe } from './source/probe.ts';
 import type { TargetSession } from './target/session.ts';
@@ -52,7 +53,7 @@ export class Sequences {
   }
 
   /** Reads those of the target's sequence values that are not cached yet. No transaction may be open. */
-  async recall(sequences: readonly Sequence[]): Promise<void> {
+  async recall(sequences: readonly FollowedSequence[]): Promise<void> {
     const inTarget: Query = async <Row>(_: string, sql: string) => {
       await this.#target.begin();
       const { rows } = await this.#target.client.query(sql);
@@ -64,12 +65,12 @@ export class Sequences {
   }
 
   /** Forgets the target's values, except those of the given sequences. */
-  forget(except: readonly Sequence[] = []): void {
+  forget(except: readonly FollowedSequence[] = []): void {
     const kept = new Set(except.map(({ name }) => name));
     for (const name of this.#written.keys()) if (!kept.has(name)) this.#written.delete(name);
   }
 
-  readAll(sequences: readonly Sequence[]): Promise<SequenceValues> {
+  readAll(sequences: readonly FollowedSequence[]): Promise<SequenceValues> {
     return readValues(this.#inSource, 'oid', sequences);
   }
 
@@ -77,7 +78,7 @@ export class Sequences {
    * Returns the values to write when the target reaches `position`. A sequence that went back keeps its value until
    * the stream has passed that moment, because the branch still has the rows with the higher values.
    */
-  async readChanged(sequences: readonly Sequence[], position: Lsn): Promise<SequenceValues> {
+  async readChanged(sequences: readonly FollowedSequence[], position: Lsn): Promise<SequenceValues> {
     await this.recall(sequences);
     const intervalMs = Math.max(UNCALLED_INTERVAL_MS, UNCALLED_MS_PER_SEQUENCE * sequences.length);
     const known = performance.now() - this.#uncalledReadAtMs < intervalMs ? this.#written : undefined;
@@ -142,7 +143,7 @@ function hasGoneBack(was: Value, is: Value, isAscending: boolean): boolean {
 async function readValues(
   query: Query,
   by: 'oid' | 'name',
-  sequences: readonly Sequence[],
+  sequences: readonly FollowedSequence[],
   known?: SequenceValues,
 ): Promise<Map<string, Value>> {
   const values = new Map<string, Value>();

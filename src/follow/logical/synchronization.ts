@@ -6,6 +6,7 @@
  *   2. fill the tables that are new, rewritten or outdated
  *   3. apply the transactions that the snapshot sees, except for those that a table's copy includes
  *   4. create the remaining constraints, indexes and triggers, and set the sequences
+ *   5. replace the changed configuration of extensions
  *
  * The first copy does steps 1 and 2 in many transactions, so that it can resume.
  */
@@ -132,8 +133,10 @@ export class Synchronization implements Disposable {
     const comparesContents = this.#request.copiesLargeObjects || phase !== 'following';
     const objects = new LargeObjectCopies(this.#parts, comparesContents);
     await objects.read(this.snapshot.client, unstreamed.largeObjects);
+    const configuration = await this.#parts.configuration.read(this.snapshot, plan.drops.size > 0);
     this.snapshot[Symbol.dispose]();
     const values = await sequences.readAll(this.#catalog.sequences);
+    const configurationValues = await sequences.readAll(configuration.sequences);
     await sequences.recall(state.summary.sequences);
     views.endScans();
 
@@ -148,6 +151,10 @@ export class Synchronization implements Disposable {
     this.#notes.push(...(await sequences.makeLogged(this.#catalog.sequences)));
     await sequences.write(values);
     await privileges.apply();
+    const written = await this.#parts.configuration.write(configuration);
+    await sequences.write(new Map(written.sequences.map(({ name }) => [name, configurationValues.get(name)!])));
+    state.summarize({ sequences: [...this.#catalog.sequences, ...written.sequences] });
+    this.#notes.push(...written.notes);
     // A refresh must run as the view's real owner, to whom policies can apply.
     const viewNotes = await views.write(this.snapshot);
     this.#notes.push(...viewNotes);

@@ -25,7 +25,7 @@ import { connectToSource, NOT_ADMITTED } from '../source/connect.ts';
 import { disconnect, guardSession } from '../source/guard.ts';
 import { changedPrivileges } from './privilege-notes.ts';
 import { summarizeInRanges } from './table-summaries.ts';
-import { jobNotes, subscriptionNotes } from './worker-notes.ts';
+import { jobNotes, jobSettingsOf, subscriptionNotes } from './worker-notes.ts';
 
 export interface Cutover extends CutoverOptions {
   readonly spec: FollowSpec;
@@ -97,8 +97,8 @@ export function cutOver(cutover: Cutover): Promise<CutoverResult> {
     const inspect = async (copy?: SummarizeCopy): Promise<CutoverResult> => {
       const standby = (await read()).isStandby ? [STANDBY_NOTE] : [];
       const databases = (await client.query<{ name: string }>(DATABASES)).rows.map(({ name }) => name);
-      const { tableCount, notes } = await inspectTables(cutover, databases, copy);
-      return { tableCount, notes: [...notes, ...(await subscriptionNotes(client)), ...standby] };
+      const { notes, ...result } = await inspectTables(cutover, databases, copy);
+      return { ...result, notes: [...notes, ...(await subscriptionNotes(client)), ...standby] };
     };
     cutover.checkNotes?.((await inspect()).notes);
     deadlineMs = performance.now() + timeoutMs;
@@ -142,7 +142,7 @@ async function inspectTables(
   const unlogged: string[] = [];
   const privileges = new Set<string>();
   const unreadable: string[] = [];
-  const jobs: string[] = [];
+  let jobSettings: Record<string, string> | undefined;
   let tableCount = 0;
   for (const database of databases) {
     const label = ({ schema, name }: TableName): string => `${database}.${schema}.${name}`;
@@ -150,7 +150,7 @@ async function inspectTables(
       const { rows } = await client.query<TableName & { isUnlogged: boolean; isReadable: boolean }>(TABLES);
       unlogged.push(...rows.filter((row) => row.isUnlogged).map(label));
       for (const name of await changedPrivileges(client)) privileges.add(name);
-      jobs.push(...(await jobNotes(client, database)));
+      jobSettings ??= await jobSettingsOf(client, database);
       if (!cutover.comparesChecksums) return;
       unreadable.push(...rows.filter((row) => !row.isUnlogged && !row.isReadable).map(label));
       const tables = rows.filter((row) => !row.isUnlogged && row.isReadable);
@@ -177,9 +177,9 @@ async function inspectTables(
     ...listed('unlogged tables have no WAL, so these are empty in the branch', unlogged),
     ...listed('these privileges change, because no role can be more than a project owner', [...privileges]),
     ...listed(`not compared, because ${spec.source['user']} cannot read every row`, unreadable),
-    ...jobs,
+    ...jobNotes(jobSettings),
   ];
-  return { tableCount, notes };
+  return { tableCount, notes, ...(jobSettings && { jobSettings }) };
 }
 
 function listed(text: string, names: readonly string[]): string[] {

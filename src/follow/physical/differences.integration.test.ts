@@ -139,7 +139,7 @@ test("a cutover names enabled subscriptions and jobs, and the check the superuse
     CREATE EXTENSION tcn; UPDATE pg_extension SET extname = 'pg_cron' WHERE extname = 'tcn'`);
   const notes = await cutoverNotes();
   assert.match(notes, /"Feed" of other .*ALTER SUBSCRIPTION "Feed" ENABLE/);
-  assert.match(notes, /pg_cron jobs of other .*cron.database_name=other/);
+  assert.match(notes, /pg_cron jobs of other start in the branch at the cutover/);
   const findings = await inspect();
   assert.match(findings, /postgres may be unable to alter .* of dba.*: other.public.widen\(\)$/m);
   assert.match(findings, /may not call pg_ls_dir.*: other.public.files\(\), other.public.parsed\(\)$/m);

@@ -1,7 +1,7 @@
 /** Shows what the rules make of some rows of one table. */
 import type { MaskInspection, MaskPreview, PreviewRequest } from '../../api/masker/masker.ts';
 import { joinName } from '../../api/masks/rules-document.ts';
-import { type DatabaseRules, type MaskRule, NEWEST_MASK_VERSION } from '../../api/masks/rules.ts';
+import { type DatabaseRules, type MaskRule, type MaskRules, NEWEST_MASK_VERSION } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { UserPrivileges } from '../../merge/core/user-privileges.ts';
 import { Sessions } from '../core/sessions.ts';
@@ -28,7 +28,7 @@ export async function previewRules(
   request: PreviewRequest,
 ): Promise<MaskPreview> {
   await using sessions = new Sessions(rights);
-  const { database, table, column } = await subjectOf(sessions, cluster, request);
+  const { database, table, column } = await subjectOf(sessions, cluster, rules, request);
   let own = rulesFor(rules, database);
   if (request.rule !== undefined) {
     if (column === undefined) {
@@ -65,13 +65,18 @@ export async function previewRules(
   };
 }
 
-async function subjectOf(sessions: Sessions, { open, oids }: Cluster, request: PreviewRequest): Promise<Subject> {
+async function subjectOf(
+  sessions: Sessions,
+  { open, oids }: Cluster,
+  rules: MaskRules,
+  request: PreviewRequest,
+): Promise<Subject> {
   const found: Subject[] = [];
   const wanted = joinName(request.name);
   for (const database of oids.keys()) {
     if ((request.database ?? database) !== database) continue;
     const source = await sessions.source(open, database);
-    for (const table of await readTables(source)) {
+    for (const table of await readTables(source, rulesFor(rules, database).tables)) {
       for (const column of [undefined, ...table.columns.map(({ name }) => name)]) {
         const name = column === undefined ? [table.name] : [table.name, column];
         const isShort = table.schema === 'public' && joinName(name) === wanted;

@@ -28,6 +28,8 @@ export interface Table extends Relation {
   readonly tree: readonly Relation[];
   /** True if any level is partitioned by hash. */
   readonly isHashed: boolean;
+  /** True for a configuration table of an extension. The extension's script creates it, and may give it rows. */
+  readonly isOfExtension?: boolean;
   /** Set in a plan, if only some rows are copied (filters.ts). */
   readonly filter?: AppliedFilter;
 }
@@ -59,9 +61,12 @@ export const IS_USERS = `c.oid >= ${FIRST_NORMAL_OID} AND c.relpersistence <> 't
 const rootOf = (oid: string): string => `coalesce(pg_partition_root(${oid})::oid, ${oid})`;
 
 const RELATIONS = `SELECT c.oid, nspname AS schema, relname AS name, relkind = 'p' AS "isPartitioned",
-    relfilenode AS file, ${rootOf('c.oid')} AS root, partstrat IS NOT DISTINCT FROM 'h' AS "isHashed"
+    relfilenode AS file, ${rootOf('c.oid')} AS root, partstrat IS NOT DISTINCT FROM 'h' AS "isHashed",
+    NOT (${IS_USERS}) AS "isOfExtension"
   FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace LEFT JOIN pg_partitioned_table ON partrelid = c.oid
-  WHERE relkind IN ('r', 'p') AND ${IS_USERS} ORDER BY nspname, relname`;
+  WHERE relkind IN ('r', 'p') AND (${IS_USERS} OR c.oid IN (SELECT unnest(extconfig) FROM pg_extension)
+    AND (nspname, relname) IN (SELECT * FROM unnest($1::name[], $2::name[])))
+  ORDER BY nspname, relname`;
 
 const COLUMNS = `SELECT attrelid AS "table", attname AS name, quote_ident(attname) AS "quotedName", attnum AS number,
     format_type(atttypid, atttypmod) AS type, atttypid AS "typeOid", atttypmod AS modifier, attnotnull AS "isNotNull",
@@ -120,8 +125,12 @@ type ColumnRow = Pick<
 const LENGTH_HEADER = 4;
 const NAME_LENGTH_MAX = 63;
 
-export async function readTables(client: Client): Promise<Table[]> {
-  const relations = await client.query<Part & { root: number; isHashed: boolean }>(RELATIONS);
+/** The configuration of an extension can hold secrets, so such a table is included only if it is among `named`. */
+export async function readTables(client: Client, named: readonly Pick<Relation, 'schema' | 'name'>[] = []) {
+  const relations = await client.query<Part & { root: number; isHashed: boolean; isOfExtension: boolean }>(RELATIONS, [
+    named.map(({ schema }) => schema),
+    named.map(({ name }) => name),
+  ]);
   const roots = relations.rows.filter(({ oid, root }) => oid === root);
   if (roots.length === 0) return [];
   const trees = Map.groupBy(relations.rows, ({ root }) => root);
@@ -129,10 +138,10 @@ export async function readTables(client: Client): Promise<Table[]> {
   const columns = Map.groupBy(columnRows.rows, ({ table }) => table);
   const types = new Map((await client.query<TypeRow>(TYPES)).rows.map((type) => [type.oid, type]));
   const facts = Map.groupBy((await client.query<Fact>(FACTS)).rows, ({ table }) => table);
-  return roots.map(({ oid, schema, name, isPartitioned }) => {
+  return roots.map(({ oid, schema, name, isPartitioned, isOfExtension }): Table => {
     const tree = trees.get(oid)!;
     return {
-      ...{ oid, schema, name, isPartitioned, tree },
+      ...{ oid, schema, name, isPartitioned, tree, ...(isOfExtension && { isOfExtension }) },
       columns: (columns.get(oid) ?? []).map((row) => columnOf(row, types, facts.get(oid) ?? [])),
       parts: tree.filter((each) => !each.isPartitioned),
       isHashed: tree.some(({ isHashed }) => isHashed),

@@ -37,7 +37,7 @@ export async function readUncheckedPlan(
 }
 
 async function planByRules(source: Client, rules: DatabaseRules, maskVersion: MaskVersion): Promise<DatabasePlan> {
-  return planWithBlanks(source, await withOrigins(source, await readTables(source)), rules, maskVersion);
+  return planWithBlanks(source, await withOrigins(source, await readTables(source, rules.tables)), rules, maskVersion);
 }
 
 /** Plans a database, and has Postgres check its constants and SQL expressions. */
@@ -84,6 +84,11 @@ export function changedRule(before: DatabasePlan, after: DatabasePlan): string |
   if (!isDeepStrictEqual(options(before), options(after)) || before.rules.reviewedObjects?.some(isDropped) === true) {
     return `the options of database ${after.rules.name} have changed`;
   }
+  const named = new Set(after.rules.tables.map(keyOf));
+  const hidden = before.tables.find(
+    ({ table, isEmpty }) => table.isOfExtension && !isEmpty && !named.has(keyOf(table)),
+  );
+  if (hidden !== undefined) return `table ${nameOf(hidden.table)} no longer has rules`;
   const earlier = finderOf(before.tables, ({ table }) => table);
   const wasBlank = blankTest(before);
   const byName = new Map(before.tables.map((plan) => [keyOf(plan.table), plan]));

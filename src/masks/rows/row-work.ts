@@ -56,6 +56,8 @@ export async function rowWork(
     const work = { plan, relation, parts, oldColumns, newColumns, isFilled: !newTables.has(keyOf(relation)) };
     const isSame = (part: Part): boolean => {
       const was = earlier.get(keyOf(part));
+      // The target may have lost the extension, or a table to which a row refers by its OID.
+      if (plan.table.isOfExtension && removed.length > 0) return false;
       if (was === undefined || newTables.has(keyOf(part))) return false;
       if (was.part.oid !== part.oid || was.part.file !== part.file) return false;
       // A rule that reads the row gives each existing row its own value in a new column.

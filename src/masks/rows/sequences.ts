@@ -14,19 +14,20 @@ interface Sequence {
   readonly min: string;
   readonly max: string;
   readonly isFalling: boolean;
+  readonly isOfExtension: boolean;
   /** The columns that own the sequence, or have it in their default. */
   readonly columns: readonly { readonly table: number; readonly name: string }[];
 }
 
 const SEQUENCES = `SELECT c.oid::regclass::text AS name, seqstart::text AS start, seqmin::text AS min,
-    seqmax::text AS max, seqincrement < 0 AS "isFalling",
+    seqmax::text AS max, seqincrement < 0 AS "isFalling", NOT (${IS_USERS}) AS "isOfExtension",
     (SELECT coalesce(json_agg(json_build_object('table', attrelid::int8, 'name', attname)), '[]') FROM (
         SELECT refobjid, refobjsubid FROM pg_depend
           WHERE classid = c.tableoid AND objid = c.oid AND refclassid = c.tableoid
         UNION SELECT adrelid, adnum FROM pg_depend JOIN pg_attrdef AS d ON classid = d.tableoid AND objid = d.oid
           WHERE refclassid = c.tableoid AND refobjid = c.oid) AS fed
       JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid) AS columns
-  FROM pg_class AS c JOIN pg_sequence ON seqrelid = c.oid WHERE ${IS_USERS}`;
+  FROM pg_class AS c JOIN pg_sequence ON seqrelid = c.oid WHERE relpersistence <> 't'`;
 const SEQUENCES_AT_ONCE = 100;
 const INTEGER_TYPES = ['int2', 'int4', 'int8', 'numeric'];
 
@@ -51,7 +52,10 @@ export async function setSequences(source: Client, target: Target, plan: Databas
     return `(SELECT coalesce(last, ${start}) AS last_value, last IS NOT NULL AS is_called
       FROM ${last} AS last) AS state`;
   };
-  const { rows: all } = await source.query<Sequence>(SEQUENCES);
+  // The sequence of an extension is copied together with a table that it fills.
+  const all = (await source.query<Sequence>(SEQUENCES)).rows.filter(
+    ({ isOfExtension, columns }) => !isOfExtension || columns.some(({ table }) => tables.get(table)?.isEmpty === false),
+  );
   for (let at = 0; at < all.length; at += SEQUENCES_AT_ONCE) {
     const some = all.slice(at, at + SEQUENCES_AT_ONCE);
     const names = some.map(({ name }) => name);
@@ -62,8 +66,9 @@ export async function setSequences(source: Client, target: Target, plan: Databas
       const from = masked[index];
       const wanted = from === undefined ? theirs[index]! : (await statesOf(client, [from]))[0]!;
       if (wanted === ours[index]) continue;
-      // RESTART gives the sequence a new file, so that a rollback also undoes setval().
-      await client.query(`ALTER SEQUENCE ${name} RESTART; SELECT setval(${literal(name)}, ${wanted})`);
+      // RESTART gives the sequence a new file, so that a rollback also undoes setval(). It needs the owner.
+      const restart = some[index]!.isOfExtension ? '' : `ALTER SEQUENCE ${name} RESTART; `;
+      await client.query(`${restart}SELECT setval(${literal(name)}, ${wanted})`);
     }
     await target.releaseLocks();
   }

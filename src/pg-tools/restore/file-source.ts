@@ -39,11 +39,13 @@ const OTHERS: readonly (readonly [beginning: string, name: string, remedy: strin
 ];
 const CLUSTER = '-- PostgreSQL database cluster dump';
 const BINARY_UPGRADE = 'SELECT pg_catalog.binary_upgrade_';
+const CREATES_EXTENSION = /^CREATE EXTENSION (?:IF NOT EXISTS )?"?([\w-]+)/i;
 
 export async function openFileSource(path: string): Promise<ImportSource> {
   const dump = await openDump(path);
   const { script } = dump;
   const databases = new Set<string>();
+  const extensions: string[] = [];
   let tables = 0;
   let bytes = 0;
   for await (const item of readScript(script())) {
@@ -54,6 +56,8 @@ export async function openFileSource(path: string): Promise<ImportSource> {
         `${path} was made with --binary-upgrade, which is only for pg_upgrade: dump without that option`,
       );
     }
+    const extension = item.kind === 'statement' && CREATES_EXTENSION.exec(item.sql.toString('latin1', 0, 100))?.[1];
+    if (extension) extensions.push(extension);
     if (item.kind !== 'copy') continue;
     tables++;
     for await (const chunk of item.data) bytes += chunk.length;
@@ -68,7 +72,7 @@ export async function openFileSource(path: string): Promise<ImportSource> {
   return {
     major: Number.isNaN(major) ? undefined : major,
     database: dump.database ?? [...databases][0],
-    ...{ tables, bytes, notes: [], script },
+    ...{ tables, bytes, extensions, notes: [], script },
   };
 }
 

@@ -22,6 +22,8 @@ interface SourceAnswer {
   readonly tables: number;
   readonly bytes: number;
   readonly is_standby: boolean;
+  readonly extensions: readonly string[];
+  readonly preloaded: string | null;
   readonly settings: readonly SessionSetting[];
   readonly properties: unknown;
 }
@@ -42,6 +44,8 @@ const SOURCE_QUERY = `
                 ${USERS_TABLES})
              + pg_relation_size('pg_largeobject'),
     'is_standby', pg_is_in_recovery(),
+    'extensions', ARRAY(SELECT extname FROM pg_extension),
+    'preloaded', (SELECT setting FROM pg_settings WHERE name = 'shared_preload_libraries'),
     'settings', (${SESSION_SETTINGS_QUERY}),
     'properties', (${PROPERTIES_QUERY}))`;
 /**
@@ -87,6 +91,7 @@ async function readServer(parameters: ConnectionParameters, access: SourceAccess
   if (isStandby) notes.push('the source is a standby, which has no data for unlogged tables');
   return {
     ...{ major, database, tables, bytes, notes },
+    ...{ extensions: answer.extensions, preloadedLibraries: answer.preloaded },
     ask: (query) => access.ask(database, query),
     properties: withServerSettings(readProperties(properties), answer.settings, notes),
     // Dump in the target database's encoding, so that the source server validates or converts every byte. SQL_ASCII

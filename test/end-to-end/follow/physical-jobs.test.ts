@@ -3,12 +3,12 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DEBIAN_BIN_DIR, noDebianCron } from '../../clients/programs.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
-import { TestPlatform } from '../../harness/platform.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { onOneMachine, PhysicalFollow } from './physical-follow.ts';
 
 const JOBS = 'SELECT count(*), bool_or(active), (SELECT count(*) FROM cron.job_run_details) FROM cron.job';
 
-test("the source's pg_cron jobs do not run when a child first starts", { skip: noDebianCron }, async (context) => {
+test("the source's pg_cron jobs run after the cutover, but not in a child", { skip: noDebianCron }, async (context) => {
   const platform = await TestPlatform.start({ args: ['--pg-version', '15', '--pg-bin-dir', DEBIAN_BIN_DIR] });
   context.after(() => platform.destroy());
   const settings = { shared_preload_libraries: 'pg_cron' };
@@ -24,4 +24,9 @@ test("the source's pg_cron jobs do not run when a child first starts", { skip: n
   await follow.catchUp(source);
   await using child = await follow.child();
   assert.equal(await child.value(JOBS, 'postgres'), '1|f|0');
+  const cutover = () => platform.cli(['follow', 'cutover', 'prod', '--yes', '--accept-notes']);
+  // The first attempt finds the note on the jobs.
+  await cutover().catch(cutover);
+  const { stdout } = await platform.cli(['connection-string', 'prod', '--project', 'prod', '--database', 'postgres']);
+  await waitUntil(async () => (await platform.psql(JOBS, stdout.trim())) === '1|t|1', 'the job has run');
 });

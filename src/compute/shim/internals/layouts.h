@@ -632,6 +632,7 @@ CONSTANT(PGC_INT, 1)
 CONSTANT(PGC_REAL, 2)
 CONSTANT(PGC_STRING, 3)
 CONSTANT(PGC_INTERNAL, 0)
+CONSTANT(PGC_POSTMASTER, 1)
 CONSTANT(PGC_SUSET, 5)
 /* session-settings.c relies on this order: a session can change a setting if its context is PGC_SUSET or higher. */
 CONSTANT(PGC_USERSET, 6)

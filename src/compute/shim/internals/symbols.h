@@ -100,6 +100,7 @@ SINCE(16,
 /* --- Catalogs --- */
 
 VARIABLE(Oid, MyDatabaseId)
+FUNCTION(char *, get_database_name, (Oid database))
 FUNCTION(Oid, get_database_oid, (const char *name, bool missing_ok))
 FUNCTION(Oid, get_event_trigger_oid, (const char *name, bool missing_ok))
 FUNCTION(Oid, get_extension_oid, (const char *name, bool missing_ok))
@@ -220,6 +221,7 @@ ARRAY(const FmgrBuiltin, fmgr_builtins)
 VARIABLE(const int, fmgr_nbuiltins)
 FUNCTION(Datum, DirectFunctionCall1Coll, (PGFunction function, Oid collation, Datum argument))
 FUNCTION(Datum, OidInputFunctionCall, (Oid function, const char *text, Oid element_type, int32_t modifier))
+VARIABLE(bool, IsBinaryUpgrade)
 FUNCTION(void *, load_external_function, (const char *file, const char *name, bool must_exist, void **handle))
 FUNCTION(void, fmgr_symbol, (Oid function, char **library, char **symbol))
 FUNCTION(char *, OidOutputFunctionCall, (Oid function, Datum value))

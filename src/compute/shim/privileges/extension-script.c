@@ -94,9 +94,12 @@ void extension_statement_run(void *planned, const char *query, bool read_only, i
 		siglongjmp(*outer_handler, 1);
 	}
 	PG_exception_stack = &handler;
-	standard_ProcessUtility(planned, query, read_only, context, parameters, environment, receiver, completion);
 	/* The name is NULL for SET SCHEMA. An adoption relies on CREATE EXTENSION IF NOT EXISTS, which runs no script. */
 	const char *name = ((CreateExtensionStmt *)utility_of(planned).statement)->extname;
+	int settings = scheduler_prepare(name);
+	standard_ProcessUtility(planned, query, read_only, context, parameters, environment, receiver, completion);
+	if (settings != 0)
+		AtEOXact_GUC(true, settings);
 	if (extension_count == 0 && name != NULL)
 		extensions[extension_count++] = get_extension_oid(name, true);
 	for (int i = 0; i < extension_count; i++)

@@ -48,6 +48,14 @@ void role_load(void);
  */
 #define WORK_OF_SHIM 0x4000
 
+/* --- scheduler.c --- */
+
+/*
+ * Call this before CREATE or ALTER EXTENSION. Returns a level for AtEOXact_GUC, which the caller must end after the
+ * statement, or 0.
+ */
+int scheduler_prepare(const char *extension);
+
 /* --- script.c --- */
 
 void script_load(void);

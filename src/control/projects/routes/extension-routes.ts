@@ -2,7 +2,7 @@
  * The routes that list a project's available extensions, and the libraries that its computes can preload. A project
  * selects those in `settings.preload_libraries.enabled_libraries`.
  */
-import { JOBS_DATABASE } from '../../../api/settings/preload-libraries.ts';
+import { JOBS_DATABASE, WAKE_FOR_JOBS } from '../../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { ControlContext } from '../../core/context.ts';
 import { Settings } from '../../metadata/settings.ts';
@@ -50,11 +50,12 @@ export async function checkPreloadLibraries(
   }: Pick<ProjectUpdateOptions, 'settings' | 'default_endpoint_settings'>,
 ): Promise<void> {
   const { pg_settings: pgSettings } = (defaults ?? {}) as { readonly pg_settings?: object | null };
-  if (Object.hasOwn(pgSettings ?? {}, JOBS_DATABASE)) {
+  const forJobs = [JOBS_DATABASE, WAKE_FOR_JOBS].find((name) => Object.hasOwn(pgSettings ?? {}, name));
+  if (forJobs !== undefined) {
     throw new StrataError(
       'bad-request',
-      `${JOBS_DATABASE} can be set only for one endpoint, which then runs the jobs: ` +
-        `use "strata endpoints set main ${JOBS_DATABASE}=DATABASE"`,
+      `${forJobs} can be set only for one endpoint, which then runs the jobs: ` +
+        `use "strata endpoints set main ${forJobs}=${forJobs === JOBS_DATABASE ? 'DATABASE' : 'on'}"`,
     );
   }
   const asked = (settings?.['preload_libraries'] as { readonly enabled_libraries?: unknown } | null | undefined)

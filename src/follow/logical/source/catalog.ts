@@ -3,6 +3,7 @@ import type { Client } from 'pg';
 import { catalogQueries, list, type SchemaCatalog, STORAGE, type Table } from '../../../pg-tools/schema/catalog.ts';
 import { arrayLiteral } from '../../../postgres/sql-text.ts';
 import { NEEDS_FIRST_EPOCH } from '../../source/transaction-ids.ts';
+import { CONFIGURATION_NOT_COPIED } from './extension-relations.ts';
 import type { Scope } from './probe.ts';
 import { dependentsQuery, IS_READABLE_OBJECT, USER_SCHEMA, withScope } from './scope.ts';
 import { ask } from './sessions.ts';
@@ -24,9 +25,7 @@ const COLUMNS_MOVE =
 
 /** What the branch always lacks: the text of each note, and a query for the names, for use after `withScope`. */
 export const NOT_COPIED = {
-  'these tables of extensions have only their initial rows in the branch': `SELECT c.oid::regclass::text
-    FROM pg_extension JOIN pg_class c ON c.oid = ANY (extconfig)
-    WHERE relkind = 'r' AND (c.tableoid, c.oid) NOT IN (SELECT * FROM excluded)`,
+  ...CONFIGURATION_NOT_COPIED,
   "the source's role cannot read the large objects of these roles, so they are left out": `SELECT DISTINCT
     lomowner::regrole::text FROM pg_largeobject_metadata WHERE NOT ${IS_READABLE_OBJECT}`,
   'the user mappings of these foreign servers are not copied': 'SELECT DISTINCT srvname::text FROM pg_user_mappings',

@@ -22,12 +22,14 @@ export interface Target {
 
 /**
  * The replica role keeps foreign keys and ordinary triggers from repeating what they did in the source. The source's
- * timeouts and planner settings must not hinder the engine.
+ * timeouts and planner settings must not hinder the engine. Neither must pgaudit: PostGIS cannot be created while it
+ * logs, and the source has already logged the same changes.
  */
 const SETTINGS = `SET session_replication_role = replica; SET synchronous_commit = on; SET check_function_bodies = off;
   SET client_min_messages = error; SET client_connection_check_interval = 1000; SET default_tablespace = '';
   SET lock_timeout = 0; SET exit_on_error = off; SET plan_cache_mode = auto; SET enable_indexscan = on;
-  SET enable_tidscan = on; SET enable_hashjoin = on; SET enable_nestloop = on; SET maintenance_work_mem = '256MB'`;
+  SET enable_tidscan = on; SET enable_hashjoin = on; SET enable_nestloop = on; SET maintenance_work_mem = '256MB';
+  SET pgaudit.log = none`;
 /** The settings under which the source's sessions print values and names, as in `COMMON_SETTINGS`. */
 const OUTPUT_SETTINGS = {
   ...{ DateStyle: 'ISO, YMD', IntervalStyle: 'postgres', TimeZone: 'UTC' },
@@ -98,7 +100,7 @@ export class TargetSession {
   async adoptSettings(roleSettings: ReadonlyMap<string, string>): Promise<void> {
     this.#roleSettings = roleSettings;
     const stored = new Map([...(await this.storedSettings()), ...roleSettings]);
-    for (const name of stored.keys()) if (name.includes('.')) this.#defaults.set(name, '');
+    for (const name of stored.keys()) if (/^(?!pgaudit\.).*\./.test(name)) this.#defaults.set(name, '');
     const values = new Map([...this.#defaults].map(([name, value]) => [name, stored.get(name) ?? value]));
     const paths = ['pg_catalog', values.get('search_path')!, this.#searchPath];
     values.set('search_path', paths.filter((path) => path.trim() !== '').join(', '));

@@ -1,0 +1,44 @@
+/** Preloads the libraries of an import's extensions, and adapts the jobs of pg_cron. */
+import type { Client } from 'pg';
+import { JOB_SCHEDULER, JOBS_DATABASE, librariesFor, WAKE_FOR_JOBS } from '../../api/settings/preload-libraries.ts';
+import { quoteForShell } from '../../base/format.ts';
+import type { ImportSource } from '../../pg-tools/import-source.ts';
+import { adaptJobs } from '../../pg-tools/restore/scheduled-jobs.ts';
+import type { CliContext } from '../client/context.ts';
+import type { SelectedPlatform } from '../client/platform.ts';
+import { restartActive } from '../projects/projects.ts';
+import type { Target } from './import-target.ts';
+
+/** Makes a new project preload the libraries that the source's extensions need, as far as the platform allows them. */
+export async function preloadLibraries(
+  context: CliContext,
+  platform: SelectedPlatform,
+  source: ImportSource,
+  { project, isNew }: Target,
+): Promise<void> {
+  const needed = librariesFor(source.extensions, source.preloadedLibraries);
+  if (!isNew || needed.length === 0) return;
+  const { api } = platform;
+  const { libraries } = await api.request('GET /projects/:project/available_preload_libraries', {
+    project: project.id,
+  });
+  const names = needed.filter((name) => libraries.some((each) => each.library_name === name));
+  if (names.length === 0) return;
+  const settings = { preload_libraries: { enabled_libraries: names } };
+  await api.request('PATCH /projects/:project', { project: project.id, body: { project: { settings } } });
+  await restartActive({ ...platform, project }, context);
+}
+
+/** Call it in the session of the restore, which has pg_cron's library even if the project does not preload it. */
+export async function finishJobs(client: Client, source: ImportSource, target: Target): Promise<string[]> {
+  if (!source.extensions.includes(JOB_SCHEDULER)) return [];
+  const { rowCount } = await client.query('SELECT FROM pg_catalog.pg_extension WHERE extname = $1', [JOB_SCHEDULER]);
+  if (rowCount === 0) return [];
+  await client.query('SET search_path = pg_catalog');
+  const settings = `${quoteForShell(`${JOBS_DATABASE}=${target.database}`)} ${WAKE_FOR_JOBS}=on`;
+  const start =
+    `the ${JOB_SCHEDULER} jobs run only if the project preloads ${JOB_SCHEDULER}, and after ` +
+    `"strata endpoints set ${target.branchId} ${settings} --project ${target.project.id}": ` +
+    'stop them in the source first';
+  return [start, ...(await adaptJobs(client, { database: source.database, runsOrphans: true }))];
+}

@@ -1,0 +1,73 @@
+/**
+ * Makes pg_cron's jobs and scale to zero work together. pg_cron skips a run unless it was already running when the
+ * minute began, so an endpoint with `WAKE_FOR_JOBS` is started ahead of its next job, and stays active until then.
+ *
+ * The time of that job is read when the endpoint is suspended, and stored in `next_job_at`. Whenever it may be wrong,
+ * as after a crash or a restore, the column says that a job is due. One start and suspend then correct it.
+ */
+import { JOBS_DATABASE } from '../../api/settings/preload-libraries.ts';
+import type { ControlContext } from '../core/context.ts';
+import { ownSettingsOf, wakesForJobs } from '../endpoints/pg-settings.ts';
+import type { Endpoints } from '../endpoints/endpoints.ts';
+import type { EndpointRow } from '../metadata/metadata.ts';
+
+/** How long before a job its endpoint is started. */
+const LEAD_MS = 20_000;
+/** An endpoint is not suspended this shortly before its wake, or before a job that its shutdown could interrupt. */
+const MARGIN_MS = 5_000;
+const [RETRY_MS, RETRY_MS_MAX] = [2_000, 300_000];
+
+export class JobWakes {
+  readonly #context: ControlContext;
+  readonly #endpoints: Endpoints;
+  /** The last start of each endpoint, with the `next_job_at` that caused it. */
+  readonly #starts = new Map<string, { readonly dueMs: number; readonly atMs: number; readonly delayMs: number }>();
+  /** Until when each endpoint is known to be needed by its jobs. */
+  readonly #neededUntilMs = new Map<string, number>();
+
+  constructor(context: ControlContext, endpoints: Endpoints) {
+    this.#context = context;
+    this.#endpoints = endpoints;
+  }
+
+  /** Starts the idle endpoints whose next job is near. An endpoint that fails or crashes is retried ever later. */
+  wakeDue(): void {
+    const { now, log, disk } = this.#context;
+    const nowMs = now();
+    for (const [id, untilMs] of this.#neededUntilMs) if (untilMs <= nowMs) this.#neededUntilMs.delete(id);
+    for (const [id, { atMs }] of this.#starts) if (nowMs - atMs > 2 * RETRY_MS_MAX) this.#starts.delete(id);
+    if (disk?.level === 'exhausted') return;
+    for (const { id, project_id: projectId, next_job_at: dueMs } of this.#endpoints.records.dueBy(nowMs + LEAD_MS)) {
+      const last = this.#starts.get(id);
+      const isRetry = last?.dueMs === dueMs;
+      if (isRetry && nowMs < last.atMs + last.delayMs) continue;
+      const delayMs = isRetry ? Math.min(2 * last.delayMs, RETRY_MS_MAX) : RETRY_MS;
+      this.#starts.set(id, { dueMs: dueMs!, atMs: nowMs, delayMs });
+      log.info({ endpointId: id }, 'starting an endpoint for its scheduled jobs');
+      this.#endpoints.lifecycle.start(projectId, id);
+    }
+  }
+
+  /** Returns true if the last answer of `isNeeded` still holds. */
+  isKnownToBeNeeded(endpointId: string): boolean {
+    return this.#neededUntilMs.has(endpointId);
+  }
+
+  /** Returns true if an endpoint without clients must stay active for a job that has no process yet. */
+  async isNeeded(endpoint: EndpointRow): Promise<boolean> {
+    const { computes, now, log } = this.#context;
+    const { id, type } = endpoint;
+    const database = ownSettingsOf(endpoint)[JOBS_DATABASE];
+    if (database === undefined || type !== 'read_write') return false;
+    const wakes = wakesForJobs(endpoint);
+    const sample = await computes.activity(id, database).catch((error: unknown) => {
+      log.debug({ endpointId: id, err: error }, 'could not read the scheduled jobs of a compute');
+      return undefined;
+    });
+    if (sample === undefined) return wakes;
+    const { isStarting = false, hasInterval = false, nextInMs = Infinity } = sample.jobs ?? {};
+    const isNear = nextInMs <= MARGIN_MS + (wakes ? LEAD_MS : 0);
+    if (isNear || (wakes && hasInterval)) this.#neededUntilMs.set(id, now() + (isNear ? nextInMs : LEAD_MS));
+    return isStarting || this.isKnownToBeNeeded(id) || sample.clientCount > 0;
+  }
+}

@@ -1,0 +1,37 @@
+/** SQL for the *configuration* of extensions: the tables and sequences that they mark for pg_dump (`extconfig`). */
+
+/** pg_cron writes its history all the time, so following it would never end, and no cutover could find a pause. */
+const HISTORY = `extname = 'pg_cron' AND relname IN ('job_run_details', 'runid_seq')`;
+/** The rows of a table pass through the worker's memory. */
+const MEGABYTES_MAX = 256;
+
+/** Includes the sequences of the tables' serial columns, which extensions often forget to mark. */
+const MARKED = `SELECT c.*, format('%I.%I', nspname, relname) AS name, condition,
+    has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') AS "isReadable",
+    pg_table_size(c.oid) > ${MEGABYTES_MAX * 1024 ** 2} AS "isLarge"
+  FROM pg_extension, LATERAL (SELECT * FROM unnest(extconfig, extcondition)
+      UNION SELECT objid, '' FROM pg_depend JOIN pg_sequence ON seqrelid = objid
+      WHERE classid = 'pg_class'::regclass AND refclassid = classid AND refobjid = ANY (extconfig)
+        AND objid <> ALL (extconfig)) AS marked (relation, condition)
+    JOIN pg_class c ON c.oid = relation JOIN pg_namespace n ON n.oid = relnamespace
+  WHERE relkind IN ('r', 'S') AND relpersistence = 'p' AND NOT (${HISTORY})
+    AND (c.tableoid, c.oid) NOT IN (SELECT * FROM excluded) AND c.oid NOT IN (SELECT oid FROM followed)`;
+
+/** Selects the relations that can be copied, for use after `withScope`. */
+export const CONFIGURATION = `SELECT c.oid, name, condition, relkind = 'S' AS "isSequence",
+    coalesce(seqincrement > 0, true) AS "isAscending",
+    (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
+      WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '') AS columns
+  FROM (${MARKED}) AS c LEFT JOIN pg_sequence ON seqrelid = c.oid WHERE "isReadable" AND NOT "isLarge" ORDER BY name`;
+
+/** The entries of `NOT_COPIED` (catalog.ts) for extensions. */
+export const CONFIGURATION_NOT_COPIED = {
+  "the source's role needs SELECT on this configuration of extensions, and USAGE on its schema, so it is not copied": `
+    SELECT name FROM (${MARKED}) AS c WHERE NOT "isReadable"`,
+  "the source's role needs BYPASSRLS, or the branch lacks the rows that policies hide in these tables of extensions": `
+    SELECT name FROM (${MARKED}) AS c WHERE "isReadable" AND row_security_active(oid)`,
+  [`these tables of extensions exceed ${MEGABYTES_MAX} MB, so their rows are not copied`]: `
+    SELECT name FROM (${MARKED}) AS c WHERE "isReadable" AND "isLarge"`,
+  'any jobs that pg_cron keeps in these other databases are not copied': `SELECT DISTINCT datname::text
+    FROM pg_stat_activity WHERE application_name = 'pg_cron scheduler' AND datname <> current_database()`,
+};
