@@ -101,8 +101,8 @@ export abstract class BaseCompute {
     this.#kind = kind;
     this.#lease = running.lease;
     this.#base = running.base;
-    if (prewarms)
-      this.#warming = new Warming(running.process, () => this.die('a process that used the page map was killed'));
+    const onKilled = (): void => this.die('a process that used the page map was killed');
+    if (prewarms) this.#warming = new Warming(running.process, onKilled, options.isYielding);
     void running.lease.lost.then((reason) => this.#onLeaseLost(reason));
     const endWatch = watchForHang(running.postgres.pid!, this.socketPath, (evidence) => {
       this.die(`${HUNG_REASON}: ${evidence}`);

@@ -89,7 +89,7 @@ export interface ComputeOptions {
   readonly cacheDir: string;
   /** The socket directory, whose path must be short. It must exist and belong to the Postgres user. */
   readonly socketDir: string;
-  /** Returns true while the compute's WAL yields to that of production. */
+  /** Returns true while the compute's WAL and prewarming yield to production. */
   readonly isYielding?: () => boolean;
   /**
    * The `cacheDir` of each endpoint from which this compute may borrow pages. The compute only reads them. They existed

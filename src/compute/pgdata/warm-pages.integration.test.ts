@@ -48,6 +48,32 @@ test('SIGKILL of the prewarm process calls onKilled, but SIGINT and SIGTERM do n
   }
 });
 
+test('prewarming waits while its branch yields to production, and then starts again', async (context) => {
+  const given = options(context);
+  const pidFile = join(given.dataDir, 'pid');
+  let [isYielding, checkCount, isKilled] = [true, 0, false];
+  const check = (): boolean => {
+    checkCount++;
+    return isYielding;
+  };
+  const warming = new Warming(given, () => (isKilled = true), check);
+  context.after(() => warming.stop());
+  const until = async (isSo: () => boolean): Promise<void> => {
+    while (!isSo()) await sleep(10);
+  };
+  await until(() => checkCount >= 2);
+  for (let round = 0; round < 2; round++) {
+    assert(!existsSync(pidFile), 'no process has started');
+    isYielding = false;
+    await until(() => existsSync(pidFile));
+    const pid = Number(readFileSync(pidFile, 'utf8'));
+    rmSync(pidFile);
+    isYielding = true;
+    await until(() => !existsSync(`/proc/${pid}`));
+  }
+  assert.equal(isKilled, false);
+});
+
 test('a failure to spawn the prewarm process does not crash the agent', (context) => {
   const given = JSON.stringify(options(context));
   const script = `

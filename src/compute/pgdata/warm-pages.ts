@@ -7,6 +7,9 @@
  * uses the same page map, so it fetches exactly the versions that a session would.
  *
  * A new branch or a replica gets the list of the running primary instead (control/endpoints/hot-pages.ts).
+ *
+ * The process is stopped while its branch yields to production, and started again afterwards. Its low priority does not
+ * slow the pageserver, which needs milliseconds for each page that bulk work has just changed.
  */
 import type { ChildProcess } from 'node:child_process';
 import { existsSync, readFileSync } from 'node:fs';
@@ -40,20 +43,28 @@ export class Warming {
   #child: ChildProcess | undefined;
   #isStopped = false;
   #newerList: Uint8Array | undefined;
+  /** True while the list waits for a process to fetch it. */
+  #isDue = true;
 
   /**
    * Starts prewarming the cache of the Postgres that `options` describes. `onKilled` is called if the prewarm process
    * is killed. That process may have left a page claimed for fetching, which would block every reader of the page.
    */
-  constructor(options: PostgresProcessOptions, onKilled: () => void) {
-    const begin = (): void => {
+  constructor(options: PostgresProcessOptions, onKilled: () => void, isYielding = (): boolean => false) {
+    const check = (): void => {
       if (this.#isStopped) return;
-      if (this.#isFetching) this.#timer.refresh();
-      else this.#start(options, onKilled);
+      if (this.#isFetching && isYielding()) {
+        this.#isDue = true;
+        this.#child!.kill('SIGTERM');
+      } else if (this.#isDue && !this.#isFetching && !isYielding()) {
+        this.#isDue = false;
+        this.#start(options, onKilled);
+      }
+      if (this.#isDue || this.#isFetching) this.#timer.refresh();
     };
     // Ignore errors, because prewarming is optional. It can fail, for example, when no more files can be opened.
-    const beginInTurn = (): Promise<void> => ownTurn().then(begin);
-    this.#timer = setTimeout(() => void beginInTurn().catch(() => {}), DELAY_MS);
+    const checkInTurn = (): Promise<void> => ownTurn().then(check);
+    this.#timer = setTimeout(() => void checkInTurn().catch(() => {}), DELAY_MS);
     this.#timer.unref();
   }
 
@@ -64,6 +75,7 @@ export class Warming {
   prefer(list: Uint8Array): void {
     if (this.#isStopped) return;
     this.#newerList = list;
+    this.#isDue = true;
     this.#timer.refresh();
   }
 
