@@ -231,7 +231,7 @@ export class Timelines {
         this.#remote?.of(timeline).changed(timeline);
       },
       onRemote: (timeline) => this.moved(timeline),
-      onOwnReplay: (timeline) => this.compaction.insist(timeline),
+      onOwnReplay: (timeline) => this.compaction.noteSlowReads(timeline),
       onInheritedReplay: (timeline, lsn) => this.compaction.requestImages(timeline, lsn),
       onHorizon: (timeline) => this.#horizonMoved(timeline),
       ...(options.onStep === undefined ? {} : { onStep: options.onStep }),

@@ -19,9 +19,11 @@ import type { LayerDescription, LayerKind } from '../layers/layer-format.ts';
 /** The fewest sorted runs of layers that are worth compacting. */
 export const RUNS_TO_MERGE = 4;
 /** A compaction of this many sorted runs of layers starts without waiting for a pause in ingest. */
-export const RUNS_TO_HURRY = 12;
+export const RUNS_TO_HURRY = 24;
+/** Like RUNS_TO_HURRY, while reads of the timeline are slow. */
+export const RUNS_TO_HELP_READS = 12;
 /** From this many sorted runs of layers on, a compaction no longer yields the CPU to other processes. */
-export const RUNS_TO_INSIST = 24;
+export const RUNS_TO_INSIST = 48;
 /** If the newest sorted run of layers covers at least this much WAL, ingest counts as heavy. */
 export const BUSY_RUN_BYTES = 16 * 1024 * 1024;
 /** When a compaction is planned, a sorted run of layers that is smaller than this counts as having this size. */

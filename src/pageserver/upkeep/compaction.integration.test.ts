@@ -14,6 +14,7 @@ import {
   planMerge,
   RUN_BYTES_MIN,
   runCountMax,
+  RUNS_TO_HELP_READS,
   RUNS_TO_HURRY,
   RUNS_TO_INSIST,
   RUNS_TO_MERGE,
@@ -154,6 +155,13 @@ describe('compaction bounds the cost of reads and does not change their results'
     await timelines.compaction.exclusively(async () => assert.equal(runCount(), RUNS_TO_HURRY - 1));
     await writeRuns(1);
     await timelines.compaction.exclusively(async () => assert.equal(runCount(), 1));
+
+    await writeRuns(RUNS_TO_HELP_READS - 2);
+    timelines.compaction.noteSlowReads(timelines.get(ID));
+    await timelines.compaction.exclusively(async () => assert.equal(runCount(), RUNS_TO_HELP_READS - 1));
+    await writeRuns(1);
+    timelines.compaction.noteSlowReads(timelines.get(ID));
+    await timelines.compaction.exclusively(async () => assert.equal(runCount(), 1));
     await timelines.close();
 
     await open(undefined, { mergePauseMs: 20 });
@@ -161,14 +169,14 @@ describe('compaction bounds the cost of reads and does not change their results'
     while (runCount() > 1) await sleep(5);
   });
 
-  test('a compaction becomes urgent when layers pile up, reads are slow, or a task waits for it', async () => {
+  test('a compaction is urgent while layers pile up, reads are slow, or a task waits for it', async () => {
     const inline = inlineCompactor(replayPoke);
     let begun = Promise.withResolvers<{ urgency: Int32Array; finish: () => void }>();
     const merge: Compactor['merge'] = async (job) => {
       await new Promise<void>((finish) => begun.resolve({ urgency: job.urgency, finish }));
       return inline.merge(job);
     };
-    await open({ merge, close: () => inline.close() }, { inheritedReplayMax: 1 });
+    await open({ merge, close: () => inline.close() }, { inheritedReplayMax: 1, mergePauseMs: 20 });
     const root = await importRoot();
     root.put(relationSizeKey(1663, 5, 100, 0), LSN + 8, encodeCountImage(1));
     const writeRuns = async (count: number): Promise<void> => {
@@ -191,6 +199,7 @@ describe('compaction bounds the cost of reads and does not change their results'
     assert.equal(second.urgency[0], 0);
     root.getPages({ spc: 1663, db: 5, rel: 100, fork: 0 }, 0, 1, root.lastRecordLsn);
     assert.notEqual(second.urgency[0], 0);
+    while (second.urgency[0] !== 0) await sleep(5);
     begun = Promise.withResolvers();
     second.finish();
     await timelines.compaction.settled();
@@ -204,6 +213,16 @@ describe('compaction bounds the cost of reads and does not change their results'
     await task;
     await timelines.compaction.settled();
     assert.equal(third.urgency[0], 0);
+
+    begun = Promise.withResolvers();
+    await writeRuns(1);
+    timelines.compaction.requestImages(root, root.lastRecordLsn);
+    const forBranch = await begun.promise;
+    while (forBranch.urgency[0] !== 0) await sleep(5);
+    timelines.compaction.requestImages(root, root.lastRecordLsn);
+    assert.notEqual(forBranch.urgency[0], 0);
+    forBranch.finish();
+    await timelines.compaction.settled();
   });
 
   test('compaction adds images of a frequently changed page, so that reads replay few records', async () => {

@@ -7,8 +7,8 @@
  * lists them.
  *
  * A long merge yields the CPU to other processes (merge-pace.ts), unless merges are *urgent*. They are urgent while a
- * timeline has RUNS_TO_INSIST runs to merge or slow reads, and while a caller waits for a merge or is queued behind
- * one.
+ * timeline has RUNS_TO_INSIST runs to merge, for as long as slow reads recur, and while a caller waits for a merge or
+ * is queued behind one.
  *
  * A crash can occur between any of these steps:
  * - 'compaction begins'
@@ -22,7 +22,7 @@
 import type { Logger } from '../../base/log.ts';
 import { SingleRun } from '../../base/concurrency/single-run.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
-import { deltaRuns, mayWait, planImages, planMerge, RUNS_TO_INSIST } from './compaction-plan.ts';
+import { deltaRuns, mayWait, planImages, planMerge, RUNS_TO_HELP_READS, RUNS_TO_INSIST } from './compaction-plan.ts';
 import type { LayerRun } from './compaction-plan.ts';
 import type { Compactor } from './compactor.ts';
 import { compareKeys } from '../key.ts';
@@ -51,12 +51,14 @@ export interface CompactionOptions {
   readonly largeBytes: number;
   /**
    * Compaction is deferred while a timeline receives much WAL. It starts once the timeline has received little WAL for
-   * this long.
+   * this long. Slow reads make compaction urgent for the same time.
    */
   readonly pauseMs: number;
 }
 
 type ChooseRuns = (runs: readonly LayerRun[]) => readonly LayerRun[] | undefined;
+/** Why merges are urgent: a timeline with many runs, a promise that a caller waits for, or recent slow reads. */
+type UrgencyReason = Timeline | Promise<unknown> | 'slow reads';
 
 const PAUSE_WAL_BYTES = 1024 * 1024;
 
@@ -85,10 +87,11 @@ export class Compaction {
   #last: Promise<unknown> = Promise.resolve();
   /** For each timeline, the highest revision number that a compaction has used in layer file names. */
   readonly #revisions = new WeakMap<Timeline, number>();
-  /** The timelines whose compaction is urgent, and the promises that callers wait for. */
-  readonly #urgent = new Set<Timeline | Promise<unknown>>();
+  readonly #urgent = new Set<UrgencyReason>();
   /** The size of `#urgent`, for the thread that merges. */
   readonly #urgency = new Int32Array(new SharedArrayBuffer(4));
+  /** Ends the urgency that slow reads have caused. */
+  #slowReadsTimer: NodeJS.Timeout | undefined;
   #isClosed = false;
 
   constructor(options: CompactionOptions) {
@@ -103,14 +106,24 @@ export class Compaction {
   request(timeline: Timeline): void {
     const runs = this.#isClosed ? undefined : planMerge(deltaRuns(timeline.index.layers));
     if (runs === undefined) return;
+    if (runs.length >= RUNS_TO_INSIST) this.#setUrgent(timeline, true);
+    // `runs` includes those that are being merged. The end of that merge checks the timeline again.
+    if (this.#merging.has(timeline)) return;
     if (!mayWait(runs)) this.#hurry(timeline);
     else if (!this.#putOff.has(timeline)) this.#awaitPause(timeline);
-    if (runs.length >= RUNS_TO_INSIST) this.insist(timeline);
   }
 
-  /** Makes the timeline's queued or running compaction urgent, if it has one. It is safe to call during a read. */
-  insist(timeline: Timeline): void {
-    if (this.#waiting.has(timeline) || this.#merging.has(timeline)) this.#setUrgent(timeline, true);
+  /** Speeds up the timeline's pending compaction, if it has one. It is safe to call during a read. */
+  noteSlowReads(timeline: Timeline): void {
+    const deferred = this.#putOff.has(timeline) ? planMerge(deltaRuns(timeline.index.layers)) : undefined;
+    if (deferred !== undefined && deferred.length >= RUNS_TO_HELP_READS) this.#hurry(timeline);
+    if (this.#waiting.has(timeline) || this.#merging.has(timeline)) this.#urgeBriefly();
+  }
+
+  #urgeBriefly(): void {
+    this.#setUrgent('slow reads', true);
+    clearTimeout(this.#slowReadsTimer);
+    this.#slowReadsTimer = setTimeout(() => this.#setUrgent('slow reads', false), this.#options.pauseMs).unref();
   }
 
   /**
@@ -118,11 +131,13 @@ export class Compaction {
    * long chains of records there. It is safe to call during a read, because the work starts afterwards.
    */
   requestImages(timeline: Timeline, lsn: Lsn): void {
-    if (this.#imaging.has(timeline)) return;
+    if (this.#imaging.has(timeline)) return this.#urgeBriefly();
     const work = async (): Promise<void> => {
       if (timeline.isStopped || this.#isClosed) return;
       if (timeline.diskConsistentLsn < lsn) await timeline.flush();
-      await this.merge(timeline, (runs) => planImages(runs, lsn));
+      if (planImages(deltaRuns(timeline.index.layers), lsn) === undefined) return;
+      this.#urgeBriefly();
+      await this.#queueMerge(timeline, (runs) => planImages(runs, lsn));
     };
     const done = Promise.resolve()
       .then(work)
@@ -166,6 +181,7 @@ export class Compaction {
   /** Prevents new compactions. A running compaction is cancelled when its timeline closes. */
   close(): void {
     this.#isClosed = true;
+    clearTimeout(this.#slowReadsTimer);
     this.#waiting.clear();
     for (const timer of this.#putOff.values()) clearTimeout(timer);
     this.#putOff.clear();
@@ -208,7 +224,7 @@ export class Compaction {
     return work.finally(() => this.#setUrgent(work, false));
   }
 
-  #setUrgent(reason: Timeline | Promise<unknown>, isUrgent: boolean): void {
+  #setUrgent(reason: UrgencyReason, isUrgent: boolean): void {
     if (isUrgent) this.#urgent.add(reason);
     else this.#urgent.delete(reason);
     Atomics.store(this.#urgency, 0, this.#urgent.size);
