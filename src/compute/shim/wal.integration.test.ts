@@ -1,6 +1,16 @@
 /** Tests how a real Postgres writes WAL through the shim: under a low WAL limit, and into new segments. */
 import assert from 'node:assert/strict';
-import { appendFileSync, chmodSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import {
+  appendFileSync,
+  chmodSync,
+  mkdtempSync,
+  readdirSync,
+  readFileSync,
+  rmSync,
+  statfsSync,
+  statSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
@@ -18,6 +28,8 @@ import {
   TEST_TOKEN,
 } from '../../../test/harness/shim-cluster.ts';
 import { TestPageServer } from '../../../test/harness/shim-page-server.ts';
+
+const EXT4_MAGIC = 0xef53;
 
 async function writtenLsn(client: Client): Promise<Lsn> {
   const { rows } = await client.query<{ lsn: string }>('SELECT pg_current_wal_lsn() AS lsn');
@@ -69,6 +81,33 @@ test('a new WAL segment is filled with zeros only if WAL has been flushed often'
   assert.deepEqual((await client.query('SHOW wal_init_zero')).rows, [{ wal_init_zero: 'on' }]);
   assert.equal(await isFilledAfter(200), true);
   assert.equal(await isFilledAfter(1), false);
+  await client.end();
+});
+
+test('a recycled WAL segment is dropped from the page cache', async (context) => {
+  if (statfsSync(tmpdir()).type !== EXT4_MAGIC) return context.skip('the temporary directory is not on ext4');
+  const { cold } = await startWith(context, `fsync = on\nwal_recycle = on\n`);
+  const client = await connectTo(cold);
+  const directory = join(cold.dataDir, 'pg_wal');
+  const currentPath = async (): Promise<string> => {
+    const { rows } = await client.query<{ name: string }>('SELECT pg_walfile_name(pg_current_wal_lsn()) AS name');
+    return join(directory, rows[0]!.name);
+  };
+  const diskBytesToRead = (path: string): number => {
+    const total = (): number => Number(/^read_bytes: (\d+)/m.exec(readFileSync('/proc/self/io', 'latin1'))![1]);
+    const before = total();
+    readFileSync(path);
+    return total() - before;
+  };
+  await client.query('CREATE TABLE t (n int)');
+  const path = await currentPath();
+  const { ino } = statSync(path);
+  readFileSync(path);
+  for (const sql of ['SELECT pg_switch_wal()', 'INSERT INTO t VALUES (1)', 'CHECKPOINT']) await client.query(sql);
+  const paths = readdirSync(directory).map((name) => join(directory, name));
+  const recycled = paths.find((each) => each !== path && statSync(each).ino === ino);
+  assert(recycled !== undefined, 'the segment has a new name');
+  assert(diskBytesToRead(recycled) > 0);
   await client.end();
 });
 

@@ -146,8 +146,10 @@ static int move_name(const char *from, const char *to)
 		atomic_store(map_name(source), NAME_GONE);
 	if (source != NULL)
 		evict_resume();
-	if (result == 0 && config.active)
+	if (result == 0 && config.active) {
+		flush_renamed(from, to);
 		decoding_renamed(from, to);
+	}
 	return result;
 }
 

@@ -7,9 +7,13 @@
  * That speeds up small commits, but makes bulk work write its WAL twice. If WAL has rarely been flushed since the last
  * segment was created, the next one is therefore created as with `wal_init_zero = off`, which is equally durable. Its
  * space is still reserved, so that a disk that fills up later cannot fail a write to it.
+ *
+ * The kernel caches bulk WAL in large folios, and each small write and flush then visits all blocks of a folio. A
+ * recycled segment is therefore dropped from the page cache, so that it does not slow down later commits.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <fcntl.h>
 #include <string.h>
 #include <sys/mman.h>
 #include <unistd.h>
@@ -52,6 +56,16 @@ void flush_opened(const char *path, int fd)
 		wal_init_zero = false;
 		unfilled_fd = fd;
 	}
+}
+
+void flush_renamed(const char *from, const char *to)
+{
+	uint64_t start;
+	int fd = wal_is_segment(from, &start) && wal_is_segment(to, &start) ? real.open(to, O_RDONLY | O_CLOEXEC) : -1;
+	if (fd < 0)
+		return;
+	real.posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED);
+	real.close(fd);
 }
 
 void flush_forget(int fd)

@@ -40,6 +40,8 @@ void disk_on_report(ErrorData *error);
 void flush_load(void);
 /* Call after `open`, with its result in `fd`. Decides whether Postgres fills a new WAL segment with zeros. */
 void flush_opened(const char *path, int fd);
+/* Call after a successful `rename`. Drops a recycled WAL segment from the page cache. */
+void flush_renamed(const char *from, const char *to);
 /* Call when a descriptor number is closed or reused for another file. */
 void flush_forget(int fd);
 
