@@ -28,7 +28,8 @@ export interface RunningLenderOptions {
   readonly signal: AbortSignal;
 }
 
-/** A command of the shim (shim/lending/stamps.c). It can wait for truncations, so it needs a session of its own. */
+/** Commands of the shim (shim/lending/stamps.c). They can take long, so they need a session of their own. */
+const writeIdleBuffers = (lsn: Lsn): string => `LOAD 'strata: write idle buffers ${lsn}'`;
 const STAMP_DIRTY_BUFFERS = "LOAD 'strata: stamp dirty buffers'";
 const DISCARD_POLL_MS = 100;
 /**
@@ -56,8 +57,8 @@ export class RunningLender {
   }
 
   /**
-   * Resolves to the path of the primary's page map once `base` can borrow from it, or to undefined if it cannot. Stamps
-   * the pages of dirty buffers, and writes none of them. Rejects if the primary stops meanwhile.
+   * Resolves to the path of the primary's page map once `base` can borrow from it, or to undefined if it cannot. Only
+   * a primary that has been idle since the base's LSN writes its dirty buffers. Rejects if the primary stops meanwhile.
    */
   async lendTo(base: BorrowersBase): Promise<string | undefined> {
     const { instanceDir, commitLsn, sessions, signal } = this.#options;
@@ -72,7 +73,11 @@ export class RunningLender {
       const hasCheckpoint = `SELECT redo_lsn >= '${formatLsn(lsn)}' AS answer FROM pg_control_checkpoint()`;
       if (lsn > this.#stampedLsn && !(await ask(hasCheckpoint))) {
         const committedLsn = commitLsn();
-        await sessions.visit(ADMIN_DATABASE, (client) => client.query(STAMP_DIRTY_BUFFERS));
+        await sessions.visit(ADMIN_DATABASE, async (client) => {
+          // Buffers that cannot be written stay dirty, and get a stamp.
+          await client.query(writeIdleBuffers(lsn)).catch(() => {});
+          await client.query(STAMP_DIRTY_BUFFERS);
+        });
         this.#stampedLsn = committedLsn;
       }
       while (await ask(IS_DISCARDING)) await sleep(DISCARD_POLL_MS, undefined, { signal, ref: false });

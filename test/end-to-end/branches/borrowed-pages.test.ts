@@ -1,7 +1,7 @@
 /** Tests that a new branch reads unchanged pages from its parent's compute, and never a page of a later state. */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
-import { closeSync, existsSync, openSync, readSync, writeSync } from 'node:fs';
+import { closeSync, existsSync, mkdirSync, openSync, readSync, rmSync, writeSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { after, before, test } from 'node:test';
 import type { Client } from 'pg';
@@ -92,7 +92,7 @@ test("a branch scans a table from its parent's files or base, and neither fetche
   await withBorrower(async () => {}, scan);
 });
 
-test('a branch borrows while its parent writes no buffers, and fetches the pages that are dirty there', async () => {
+test('a branch borrows while its busy parent writes no buffers, and fetches the pages that are dirty there', async () => {
   const tables = ['in_base', 'in_file'];
   await onParent((client) => client.query(`${create('in_base')}; ${fill('in_base')}`));
   await world.suspend(root.primary, 'drop cache');
@@ -112,7 +112,7 @@ test('a branch borrows while its parent writes no buffers, and fetches the pages
       for (const table of tables)
         await onParent((client) => client.query(`DELETE FROM ${table} WHERE id <= ${deleted}`));
       await withBorrower(
-        async () => {},
+        () => onParent((client) => client.query(`SELECT pg_logical_emit_message(true, 'busy', '')`)),
         async (client, endpoint) => {
           for (const table of tables) {
             const earlier = world.cacheUse(endpoint).borrowed;
@@ -124,6 +124,35 @@ test('a branch borrows while its parent writes no buffers, and fetches the pages
     }
   } finally {
     for (const pid of pids) process.kill(pid, 'SIGCONT');
+  }
+});
+
+test('a branch borrows the pages that were dirty in its parent, if that parent has been idle since', async () => {
+  const admin = await world.platform.connectAdmin(root.primary.id);
+  const writers = `SELECT array_agg(pid) FROM pg_stat_activity WHERE backend_type ~ 'checkpointer|autovacuum launcher'`;
+  const pids = await valueOf<number[]>(admin, writers).finally(() => admin.end());
+  // Without the parent's list of its buffers, the branch prefetches nothing before it has a lender.
+  const list = join(dirname(world.pageMapOf(root.primary)), 'data', 'warm-pages');
+  rmSync(list, { force: true });
+  mkdirSync(list);
+  for (const pid of pids) process.kill(pid, 'SIGSTOP');
+  try {
+    await onParent(async (open) => {
+      await open.query(`${create('loaded')}; ${fill('loaded')}`);
+      await open.query('BEGIN; DELETE FROM loaded WHERE id % 2 = 0');
+      await withBorrower(
+        // The WAL record of this lock is an unimportant one.
+        () => open.query('LOCK loaded'),
+        async (client, endpoint) => {
+          const earlier = world.cacheUse(endpoint).borrowed;
+          assert.equal(await count(client, 'SELECT count(pad) FROM loaded'), ROWS);
+          assert(world.cacheUse(endpoint).borrowed - earlier > 300, 'the pages of the table were borrowed');
+        },
+      );
+    });
+  } finally {
+    for (const pid of pids) process.kill(pid, 'SIGCONT');
+    rmSync(list, { recursive: true });
   }
 });
 

@@ -47,6 +47,11 @@ void stamps_note_write(const struct file_key *key, uint32_t first, uint32_t end)
 void stamps_note_fetch(const struct file_key *key, uint32_t first, uint32_t end, uint64_t lsn);
 /* Stamps a whole relation with the WAL insert position. Call before truncating, deleting or renaming its file. */
 void stamps_note_removal(const struct file_key *key);
+/*
+ * Writes the dirty shared buffers, with `lsn` as their stamp, as long as nothing has changed since `lsn`. That must be
+ * the end of a WAL record. Call in a backend, before `stamps_note_dirty_buffers`.
+ */
+void stamps_write_idle_buffers(uint64_t lsn);
 /* Stamps the page of each dirty shared buffer with an LSN after the WAL insert position. Call in a backend. */
 void stamps_note_dirty_buffers(void);
 /* Returns an LSN at or after the last write of the block to its file. */

@@ -7,6 +7,7 @@
  * a slot get the latest of their stamps, so a collision only makes a borrower fetch a page.
  *
  * A file is outdated while its page is dirty in shared buffers. Before a branch borrows, those pages get a stamp too.
+ * A lender that has been idle since the branch point writes them instead, so that they can be borrowed.
  *
  * Postgres discards the dirty buffers of a dropped or truncated relation, which leaves outdated pages in its files.
  * Such a relation is stamped as a whole. If anything cannot be stamped, the compute stops lending.
@@ -20,6 +21,8 @@
 #include "lending.h"
 
 static struct stamps *own;
+/* The LSN that this backend was given in `stamps_write_idle_buffers`, or 0. */
+static uint64_t idle_lsn;
 
 /* --- the stamps file --- */
 
@@ -141,6 +144,12 @@ static uint64_t insert_lsn(void)
 	return config.postmaster == 0 || RecoveryInProgress() ? UINT64_MAX : GetXLogInsertRecPtr();
 }
 
+/*
+ * Returns true if all WAL records after `idle_lsn` are unimportant ones, which change no page and end no transaction.
+ * An idle Postgres writes such a record within 15 seconds, to list the running transactions.
+ */
+static bool is_idle(void) { return idle_lsn != 0 && GetLastImportantRecPtr() < idle_lsn; }
+
 static void stamp_pages(const struct file_key *key, uint32_t first, uint32_t end, uint64_t lsn)
 {
 	for (uint32_t block = first; block < end; block++)
@@ -150,7 +159,7 @@ static void stamp_pages(const struct file_key *key, uint32_t first, uint32_t end
 void stamps_note_write(const struct file_key *key, uint32_t first, uint32_t end)
 {
 	if (is_stamped(key))
-		stamp_pages(key, first, end, insert_lsn());
+		stamp_pages(key, first, end, is_idle() ? idle_lsn : insert_lsn());
 }
 
 void stamps_note_fetch(const struct file_key *key, uint32_t first, uint32_t end, uint64_t lsn)
@@ -166,6 +175,38 @@ void stamps_note_removal(const struct file_key *key)
 }
 
 /* --- dirty buffers --- */
+
+/* Returns true if the buffer is dirty, and then copies its tag. Does not lock the buffer's header. */
+static bool read_dirty_tag(int buffer, uint32_t tag[5])
+{
+	const uint8_t *header = (const uint8_t *)BufferDescriptors + (size_t)buffer * BUFFER_HEADER_BYTES;
+	if ((atomic_load((const _Atomic uint32_t *)(header + BUFFER_STATE_OFFSET)) & BM_DIRTY) == 0)
+		return false;
+	memcpy(tag, header, 5 * sizeof *tag);
+	return true;
+}
+
+/* Returns the lowest OID above `after` of a database with dirty buffers, or 0. */
+static Oid next_dirty_database(Oid after)
+{
+	Oid next = 0;
+	uint32_t tag[5];
+	for (int i = 0; i < NBuffers; i++)
+		if (read_dirty_tag(i, tag) && tag[1] > after && (next == 0 || tag[1] < next))
+			next = tag[1];
+	return next;
+}
+
+/* A checkpoint would not do, because it writes an important record first in Postgres 17 and later. */
+void stamps_write_idle_buffers(uint64_t lsn)
+{
+	idle_lsn = lsn;
+	for (Oid database = 0; is_idle() && (database = next_dirty_database(database)) != 0;) {
+		FlushDatabaseBuffers(database);
+		if (InterruptPending)
+			ProcessInterrupts();
+	}
+}
 
 /* Waits for the operations that are running now, and that would delay the given phase of a checkpoint. */
 static void await_delaying(int phase)
@@ -193,11 +234,9 @@ void stamps_note_dirty_buffers(void)
 	uint64_t lsn = GetXLogInsertRecPtr() + 1;
 	await_delaying(DELAY_CHKPT_START);
 	for (int i = 0; i < NBuffers; i++) {
-		const uint8_t *header = (const uint8_t *)BufferDescriptors + (size_t)i * BUFFER_HEADER_BYTES;
-		if ((atomic_load((const _Atomic uint32_t *)(header + BUFFER_STATE_OFFSET)) & BM_DIRTY) == 0)
-			continue;
 		uint32_t tag[5];
-		memcpy(tag, header, sizeof tag);
+		if (!read_dirty_tag(i, tag))
+			continue;
 		struct file_key key = {.spc = tag[0], .db = tag[1], .rel = tag[2], .fork = tag[3]};
 		if (is_stamped(&key))
 			stamp_pages(&key, tag[4], tag[4] + 1, lsn);

@@ -4,7 +4,8 @@
  *
  *   LOAD 'strata: fetch DATABASE/FILE FIRST END FIRST END …'   ascending block ranges [FIRST, END) of a main fork
  *   LOAD 'strata: list buffers'                                lists the pages for a new branch to prefetch (warm.c)
- *   LOAD 'strata: stamp dirty buffers'                         prepares to lend pages to a new branch (stamps.c)
+ *   LOAD 'strata: write idle buffers LSN'                      prepares to lend pages to a new branch (stamps.c)
+ *   LOAD 'strata: stamp dirty buffers'                         completes that preparation
  *
  * Prefetching is advisory: a missing file or a failed fetch is not an error. The commands are recognized only as
  * top-level statements of the platform's superuser.
@@ -22,6 +23,7 @@
 
 #define FETCH "LOAD 'strata: fetch "
 #define LIST_BUFFERS "LOAD 'strata: list buffers'"
+#define WRITE_BUFFERS "LOAD 'strata: write idle buffers "
 #define STAMP_BUFFERS "LOAD 'strata: stamp dirty buffers'"
 
 static ProcessUtility_hook_type next;
@@ -79,6 +81,8 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		fetch(query + strlen(FETCH));
 	else if (is_command && strcmp(query, LIST_BUFFERS) == 0)
 		warm_save();
+	else if (is_command && strncmp(query, WRITE_BUFFERS, strlen(WRITE_BUFFERS)) == 0)
+		stamps_write_idle_buffers(strtoull(query + strlen(WRITE_BUFFERS), NULL, 10));
 	else if (is_command && strcmp(query, STAMP_BUFFERS) == 0)
 		stamps_note_dirty_buffers();
 	else
