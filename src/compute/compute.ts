@@ -513,7 +513,7 @@ export class Compute extends BaseCompute {
     const { log, environment } = this.options;
     const { fullVersion } = environment.installation;
     try {
-      const state = readShutdownState(this.instanceDir, this.timelineId, this.#startedAtMs, fullVersion);
+      const state = await readShutdownState(this.instanceDir, this.timelineId, this.#startedAtMs, fullVersion);
       const wal = encodeShutdownState(this.instanceDir, endLsn, state);
       proposer.append(endLsn, wal.bytes);
       await proposer.waitCommitted(proposer.endLsn, AbortSignal.timeout(timeoutMs));

@@ -50,7 +50,7 @@ for (const version of [15, 18, 19]) {
     }
     copyFileSync(join(postgres.dataDir, CONTROL_FILE_PATH), controlFileOf(instanceDir));
     const controlFile = decodeControlFile(readFileSync(controlFileOf(instanceDir)));
-    const state = readShutdownState(instanceDir, '0'.repeat(32), 0, postgres.installation.fullVersion);
+    const state = await readShutdownState(instanceDir, '0'.repeat(32), 0, postgres.installation.fullVersion);
     const probe = { lsn: controlFile.checkPoint, prevLsn: 0, rmid: 0, info: 0, xid: 0, systemId: 0n };
     const { endLsn } = encodeRecordAt({
       ...probe,

@@ -13,6 +13,7 @@ import { readdirSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { type DecodingFile, encodeFileMessage } from '../../api/files/decoding-files.ts';
 import { encodeStatisticsMessage, STATISTICS_BYTES_MAX, STATISTICS_PATH } from '../../api/files/saved-statistics.ts';
+import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import { type ControlFile, decodeControlFile } from '../../postgres/control-file.ts';
 import { type ForgedCheckpoint, forgeShutdownCheckpoint } from '../../postgres/forge-checkpoint.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
@@ -34,6 +35,7 @@ const XLOG_LOGICAL_MESSAGE = 0x00;
 /** The magic number at the end of a sequence's page (commands/sequence.c). */
 const SEQUENCE_MAGIC = 0x1717;
 const SEQUENCE_MAGIC_OFFSET = BLOCK_SIZE - 8;
+const TURN_MS = 5;
 
 export interface ShutdownState {
   readonly pages: readonly PageImage[];
@@ -50,23 +52,25 @@ export interface ShutdownState {
 
 /**
  * Reads the state that a cleanly stopped Postgres has outside WAL. Skips files that were not written since `sinceMs`
- * (milliseconds since 1970), because storage already has their pages.
+ * (milliseconds since 1970), because storage already has their pages. Yields to the event loop, because reading the
+ * files of thousands of tables takes many seconds.
  */
-export function readShutdownState(
+export async function readShutdownState(
   instanceDir: string,
   timelineId: string,
   sinceMs: number,
   fullVersion: string,
-): ShutdownState {
+): Promise<ShutdownState> {
   const dataDir = join(instanceDir, 'data');
-  const files = relationFiles(dataDir, new UncheckedFiles(instanceDir));
-  const written = files.filter(({ file, path }) => mayHaveState(file) && statSync(path).mtimeMs >= sinceMs);
+  const files = await relationFiles(dataDir, new UncheckedFiles(instanceDir));
+  const written = await inTurns(files, (found) => (mayHaveState(found, sinceMs) ? [found] : []));
   const pageMap = join(instanceDir, 'pages.map');
   const local = new LocalPages(pageMap, new Set(written.map(({ file }) => file.rel)));
   const unlogged = new Set(files.filter(({ file }) => file.fork === FORK_INIT).map(({ file }) => nameOf(file)));
-  const pages = written
-    .filter(({ file }) => !unlogged.has(nameOf(file)) && !local.has({ ...file, fork: FORK_INIT, segment: 0 }))
-    .flatMap(({ file, path }) => pagesOf(file, path, pageMap, local));
+  const pages = await inTurns(written, ({ file, path }) => {
+    const isUnlogged = unlogged.has(nameOf(file)) || local.has({ ...file, fork: FORK_INIT, segment: 0 });
+    return isUnlogged ? [] : pagesOf(file, path, pageMap, local);
+  });
   const caches = readRelationCaches(dataDir, fullVersion, sinceMs);
   const kept = [...slotsOf(dataDir), ...warmPagesOf(dataDir), ...caches.changed];
   return {
@@ -136,19 +140,35 @@ interface FoundFile {
 }
 
 /** Lists the relation files, except for those in `unused`, which Postgres has not opened since its start. */
-function relationFiles(dataDir: string, unused: UncheckedFiles): FoundFile[] {
+function relationFiles(dataDir: string, unused: UncheckedFiles): Promise<FoundFile[]> {
   const directories = ['global', ...readdirSync(join(dataDir, 'base')).map((name) => `base/${name}`)];
-  return directories.flatMap((directory) =>
-    readdirSync(join(dataDir, directory)).flatMap((name) => {
-      const path = `${directory}/${name}`;
-      const file = parseRelationPath(path);
-      return file === undefined || unused.has(file) ? [] : [{ file, path: `${dataDir}/${path}` }];
-    }),
+  const paths = directories.flatMap((directory) =>
+    readdirSync(join(dataDir, directory)).map((name) => `${directory}/${name}`),
   );
+  return inTurns(paths, (path) => {
+    const file = parseRelationPath(path);
+    return file === undefined || unused.has(file) ? [] : [{ file, path: `${dataDir}/${path}` }];
+  });
 }
 
-function mayHaveState({ fork, segment }: RelationFile): boolean {
-  return fork === FORK_FSM || (fork === FORK_MAIN && segment === 0);
+/** Like `flatMap`, but yields to the event loop after each TURN_MS. */
+async function inTurns<T, R>(items: readonly T[], visit: (item: T) => readonly R[]): Promise<R[]> {
+  const results: R[] = [];
+  let turnEndMs = performance.now() + TURN_MS;
+  for (const item of items) {
+    for (const result of visit(item)) results.push(result);
+    if (performance.now() < turnEndMs) continue;
+    await sharedTurn('shutdown states');
+    turnEndMs = performance.now() + TURN_MS;
+  }
+  return results;
+}
+
+/** Returns true for a free space map, or a file of a sequence's size, that was written since `sinceMs`. */
+function mayHaveState({ file: { fork, segment }, path }: FoundFile, sinceMs: number): boolean {
+  if (fork !== FORK_FSM && (fork !== FORK_MAIN || segment !== 0)) return false;
+  const { size, mtimeMs } = statSync(path);
+  return mtimeMs >= sinceMs && (fork === FORK_FSM || size === BLOCK_SIZE);
 }
 
 /**
@@ -157,13 +177,12 @@ function mayHaveState({ fork, segment }: RelationFile): boolean {
  */
 function pagesOf(file: RelationFile, path: string, pageMap: string, local: LocalPages): PageImage[] {
   const { spc, db, rel, fork, segment } = file;
-  if (fork === FORK_MAIN && statSync(path).size !== BLOCK_SIZE) return [];
   const bytes = readFileSync(path);
+  if (fork === FORK_MAIN && bytes.readUInt32LE(SEQUENCE_MAGIC_OFFSET) !== SEQUENCE_MAGIC) return [];
   const isIntact = pageVerifier(pageMap, file);
   const pages: PageImage[] = [];
   for (let block = 0; (block + 1) * BLOCK_SIZE <= bytes.length; block++) {
     const page = bytes.subarray(block * BLOCK_SIZE, (block + 1) * BLOCK_SIZE);
-    if (fork === FORK_MAIN && page.readUInt32LE(SEQUENCE_MAGIC_OFFSET) !== SEQUENCE_MAGIC) continue;
     if (local.isAbsent(file, block) || !isIntact(block, page)) continue;
     pages.push({ spc, db, rel, fork, blk: segment * BLOCKS_PER_SEGMENT + block, page });
   }
