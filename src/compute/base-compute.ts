@@ -6,6 +6,7 @@
 import { join } from 'node:path';
 import type { Client } from 'pg';
 import { type ActivitySample, type ClusterCatalog, type ComputeSpec, HUNG_REASON } from '../api/control.ts';
+import type { DataSize } from '../api/pageserver.ts';
 import type { PgSettings, TunedSetting } from '../api/settings/endpoint-settings.ts';
 import type { RoleLogin, TlsClients } from '../api/wake.ts';
 import { within } from '../base/time-limit.ts';
@@ -307,7 +308,13 @@ export abstract class BaseCompute {
   }
 
   async tunedSettings(): Promise<TunedSetting[]> {
-    return this.options.tuning.describe(this.#ownSettings, (await measureData(this.options))?.bytes);
+    const size = await measureData(this.options);
+    return this.options.tuning.describe(this.#ownSettings, size && this.dataBytesNow(size));
+  }
+
+  /** Estimates the present size of the data from the pageserver's measurement, which lags after bulk work. */
+  protected dataBytesNow({ bytes }: DataSize): number {
+    return bytes;
   }
 
   /** Shuts the compute down cleanly. Each subclass's `shutDown` documents the two timeouts. */

@@ -379,6 +379,10 @@ export class Compute extends BaseCompute {
     }
   }
 
+  protected override dataBytesNow(size: DataSize): number {
+    return dataBytesAt(size, this.commitLsn);
+  }
+
   protected override writeSettings(): void {
     const own = this.pgSettings;
     const pgSettings = this.#naptime === undefined ? own : { ...own, autovacuum_naptime: this.#naptime };

@@ -11,20 +11,23 @@ import { hostname } from 'node:os';
 import { traitsOf } from '../api/jobs/job-kinds.ts';
 import type { LogFault, Storage, StoredTimeline } from '../api/control.ts';
 import type { HostMemory, MemoryStops } from '../api/settings/host-resources.ts';
+import { describeOutgrownBuffers } from '../api/settings/shared-buffers.ts';
 import type { Finding } from '../api/v2/monitoring.ts';
 import { lostWalAdvice } from '../api/wal-status.ts';
 import { describeShortage, FREE_SPACE_ADVICE } from '../base/disk/disk-monitor.ts';
 import { formatCount } from '../base/format.ts';
+import { within } from '../base/time-limit.ts';
 import type { Access } from './access/access.ts';
 import { examineUploads } from './usage/upload-report.ts';
 import { examineStoppedBranches } from './admission/stopped-branches.ts';
 import { MEMORY_ADVICE } from './admission/wake-queue.ts';
 import type { ControlContext } from './core/context.ts';
+import { isProductionHome } from './core/production.ts';
 import { examineMasks } from './masks/mask-status.ts';
 import { examineReferenceCopies, uncomparedCopies } from './shards/reference-copies.ts';
 import { labelOf } from './metadata/branch-labels.ts';
 import { db, lit } from './metadata/query.ts';
-import type { BranchRow, OperationRow } from './metadata/metadata.ts';
+import { type BranchRow, type EndpointRow, type OperationRow, TEMPORARY_ENDPOINT } from './metadata/metadata.ts';
 import { hasUnknownKind } from './metadata/kinds/branch-kinds.ts';
 import type { BranchParts } from './branches/branch-parts.ts';
 
@@ -35,6 +38,7 @@ const LOG_FAULTS = { missing: 'missing', damaged: 'corrupt', refused: 'not writa
  * creating a branch takes less.
  */
 const GRACE_PERIOD_MS = 5 * 60_000;
+const SETTINGS_TIMEOUT_MS = 2_000;
 
 /** With `access`, the findings omit the stored errors that this caller may not see. */
 export async function examine(parts: BranchParts, repair: boolean, access?: Access): Promise<readonly Finding[]> {
@@ -99,6 +103,24 @@ export function unexamined(parts: BranchParts): string[] {
   const { metadata } = parts.context;
   const projectOf = (row: BranchRow): string => metadata.byId('projects', row.project_id)!.name;
   return uncomparedCopies(parts, (row) => `branch ${labelOf(metadata, row)} ` + `of project ${projectOf(row)}`);
+}
+
+/**
+ * Lists the production endpoints whose data has outgrown the shared buffers of their start. An endpoint that is always
+ * in use would keep those buffers, because Strata never restarts it for them.
+ */
+export async function restartAdvice({ context, endpoints }: BranchParts): Promise<string[]> {
+  const { metadata, computes } = context;
+  const advise = async (row: EndpointRow): Promise<string[]> => {
+    const branch = metadata.byId('branches', row.branch_id);
+    if (branch?.kind !== 'branch' || !isProductionHome(branch)) return [];
+    const project = metadata.byId('projects', row.project_id)!;
+    const settings = await within(SETTINGS_TIMEOUT_MS, computes.tunedSettings(row.id)).catch(() => undefined);
+    const advice = describeOutgrownBuffers(row.id, project.id, settings);
+    return advice === undefined ? [] : [`branch ${branch.name} of project ${project.name}: ${advice}`];
+  };
+  const rows = endpoints.records.active().filter((row) => row.creation_source !== TEMPORARY_ENDPOINT);
+  return (await Promise.all(rows.filter((row) => row.size_cu === null).map(advise))).flat();
 }
 
 function examineDisk({ disk, config }: ControlContext): readonly Finding[] {

@@ -83,6 +83,8 @@ export interface TunedSetting {
   readonly source: (typeof SETTING_SOURCES)[number];
   /** Why the value is lower than its source calls for, or what the next start changes. */
   readonly note?: string;
+  /** The value that the next start would choose on a host with enough memory, if that calls for a restart. */
+  readonly next_value?: string;
 }
 
 /** The Postgres major version that introduced each setting. Settings that exist in Postgres 15 are not listed. */

@@ -1,5 +1,6 @@
 /** The limits of `shared_buffers`, which the control plane validates and the agent applies. */
 import { BYTES_PER_CU } from './compute-sizes.ts';
+import type { TunedSetting } from './endpoint-settings.ts';
 
 const MB = 1024 ** 2;
 const UNIT_BYTES: Readonly<Record<string, number>> = { '': 8192, kB: 1024, MB, GB: 1024 * MB, TB: MB * MB };
@@ -25,4 +26,18 @@ export function parseBuffers(text: string | undefined): number | undefined {
 export function memoryBytesOf(sizeCu: number, buffersBytes: number): number {
   const sizeBytes = sizeCu * BYTES_PER_CU;
   return sizeBytes + Math.max(0, Math.ceil((buffersBytes - sizeBytes * BUFFERS_SHARE_MAX) / MB) * MB);
+}
+
+/** Returns the advice for an endpoint whose data has outgrown its shared buffers, and otherwise undefined. */
+export function describeOutgrownBuffers(
+  endpointId: string,
+  projectId: string,
+  settings: readonly TunedSetting[] = [],
+): string | undefined {
+  const buffers = settings.find(({ name }) => name === 'shared_buffers');
+  if (buffers?.source !== 'data' || buffers.next_value === undefined) return undefined;
+  return (
+    `shared_buffers is ${buffers.value}, but the data now calls for ${buffers.next_value}; to apply that, ` +
+    `run "strata endpoints suspend ${endpointId} --project ${projectId}", which closes the endpoint's connections`
+  );
 }

@@ -67,7 +67,9 @@ export const endpoint = record(
     /** Why the compute's CPU and memory limits cannot be enforced. */
     size_refusal: text,
     /** The memory settings of the running compute, with their origins. Only a request for one endpoint returns them. */
-    compute_settings: list(record({ name: text, value: text, source: enumOf(...SETTING_SOURCES) }, { note: text })),
+    compute_settings: list(
+      record({ name: text, value: text, source: enumOf(...SETTING_SOURCES) }, { note: text, next_value: text }),
+    ),
   },
 );
 export type Endpoint = Static<typeof endpoint>;

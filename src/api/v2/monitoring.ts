@@ -80,7 +80,8 @@ const finding = record(
 export type Finding = Static<typeof finding>;
 
 /**
- * The result of `strata doctor`'s checks. `findings` are the problems found, and `notes` say which checks were not run.
+ * The result of `strata doctor`'s checks. `findings` are the problems found. `notes` give advice, and say which checks
+ * were not run.
  */
 const doctorReport = record({ findings: list(finding) }, { notes: list(text) });
 export type DoctorReport = Static<typeof doctorReport>;

@@ -17,6 +17,7 @@ import { readScript } from '../../pg-tools/restore/sql-script.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
 import { finishJobs, preloadLibraries } from './import-extensions.ts';
+import { resizeBuffers } from './import-buffers.ts';
 import type { ImportOptions } from './import-options.ts';
 import { report } from './import-report.ts';
 import { importRoles, readSourceRoles } from './import-roles.ts';
@@ -67,6 +68,11 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
       context.printError('restore complete; gathering statistics');
       // The data is complete, so an interruption only skips the statistics.
       await withSession(target, signal, (client) => client.query('SET statement_timeout = 0; ANALYZE')).catch(() => {});
+      if (!signal.aborted) {
+        await resizeBuffers(context, platform, target).catch((error: unknown) =>
+          context.printError(`could not adjust the shared buffers (${messageOf(error)}): run "strata doctor"`),
+        );
+      }
       const durationMs = context.now() - startedMs;
       report(context, options, { target, source, database, roles, ...copied, durationMs });
     } catch (error) {

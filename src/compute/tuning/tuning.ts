@@ -106,14 +106,15 @@ export class Tuning {
   #describeBuffers(
     { demand, buffersBytes }: Start,
     dataBytes = demand.dataBytes,
-  ): Pick<TunedSetting, 'source' | 'note'> {
+  ): Pick<TunedSetting, 'source' | 'note' | 'next_value'> {
     if (this.spec.isTuned === undefined) return { source: 'host' };
     const source = demand.chosenBytes === undefined ? (demand.size === undefined ? 'data' : 'size') : 'user';
     const wantedBytes = wantedBuffers(demand);
     const nextBytes = wantedBuffers({ ...demand, size: this.#size, isProduction: this.isProduction, dataBytes });
     // Data always grows a little, which is no reason for a restart.
     const isDue = source === 'data' && !this.#size ? nextBytes >= 2 * wantedBytes : nextBytes !== wantedBytes;
-    if (isDue) return { source, note: `changes to ${formatMemory(nextBytes)} at the next start, if the host has room` };
+    const next = formatMemory(nextBytes);
+    if (isDue) return { source, note: `changes to ${next} at the next start, if the host has room`, next_value: next };
     if (buffersBytes < wantedBytes)
       return { source, note: `the host had no room for ${formatMemory(wantedBytes)} at the start` };
     if (wantedBytes < (demand.chosenBytes ?? 0))

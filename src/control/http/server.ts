@@ -32,7 +32,7 @@ import { registerConsumption } from '../usage/routes/consumption-routes.ts';
 import type { Control } from '../control.ts';
 import { registerConsole } from './console-files.ts';
 import { restrictionAdvice } from '../branches/restricting.ts';
-import { examine, unexamined } from '../doctor.ts';
+import { examine, restartAdvice, unexamined } from '../doctor.ts';
 import { registerDatabaseImports } from '../projects/routes/database-import-routes.ts';
 import { registerEvents } from '../usage/routes/events-route.ts';
 import { registerAuditHooks } from './audit-hooks.ts';
@@ -237,6 +237,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
         const notes = [
           ...unexamined(control),
           ...risks,
+          ...(await restartAdvice(control)),
           ...restrictionAdvice(control.context.metadata),
           ...(options.recoveryKeys?.advice() ?? []),
         ];

@@ -31,8 +31,12 @@ test('an endpoint without a size gets buffers for its data at the next start, an
   await platform.psql(`CREATE TABLE wide WITH (fillfactor = 10, autovacuum_enabled = off) AS
     SELECT repeat('x', 900) AS body FROM generate_series(1, 20000)`);
   await waitUntil(async () => /^changes to 256MB at/.test((await buffersOf()).note ?? ''), 'the growth is shown');
-  await suspend();
+  assert.equal((await buffersOf()).next_value, '256MB');
+  const doctor = async () => (await platform.cli(['doctor'])).stdout;
+  const advice = /^note: branch main .* is 128MB, but the data now calls for 256MB; .* run "strata (.+)"/m;
+  await platform.cli(advice.exec(await doctor())![1]!.split(' '));
   assert.equal(await buffers(), '256MB');
+  assert.doesNotMatch(await doctor(), /shared_buffers/);
   assert.equal(await reservedMegabytes(), 312);
   const { id, compute_settings: settings } = await endpoint();
   assert.deepEqual(settings![0], { name: 'shared_buffers', value: '256MB', source: 'data' });
@@ -126,4 +130,22 @@ test('a user sets shared_buffers within the size and the host, which restarts th
   assert.deepEqual(platform.postmasters(), [postmaster]);
   await set('main', 'shared_buffers=default');
   assert.equal(await buffers(), '256MB');
+});
+
+test('an import restarts a new project with buffers for its data, and only advises an existing branch', async () => {
+  await platform.psql(
+    `DROP TABLE wide; CREATE TABLE full_pages AS SELECT repeat('x', 1000) FROM generate_series(1, 120000)`,
+  );
+  const source = platform.connectionString;
+  const created = await platform.cliJson<{ connection_uri: string }>(['import', source, '--name', 'imported']);
+  assert.equal(await buffers(created.connection_uri), '256MB');
+  assert.equal(await platform.psql('SELECT count(*) FROM full_pages', created.connection_uri), '120000');
+
+  await platform.cli(['projects', 'create', '--name', 'existing']);
+  const { stdout: uri } = await platform.cli(['connection-string', '--project', 'existing']);
+  const session = await platform.connect(uri.trim());
+  const { stderr } = await platform.cli(['import', source, '--project', 'existing']);
+  assert.match(stderr, /^note: shared_buffers is 128MB, but the data now calls for 256MB/m);
+  assert.deepEqual((await session.query('SHOW shared_buffers')).rows, [{ shared_buffers: '128MB' }]);
+  await session.end();
 });
