@@ -34,6 +34,7 @@ import { growth } from './storage/growth.ts';
 import { heavyWrites } from './storage/heavy-writes.ts';
 import { idleMemory } from './compute/idle-memory.ts';
 import { ingest } from './storage/ingest.ts';
+import { largeDatabase } from './branches/large-database.ts';
 import { leaseCosts, leases } from './leases/leases.ts';
 import { majorUpgrade } from './branches/major-upgrade.ts';
 import { formatTable, type Row } from './harness/measure.ts';
@@ -118,6 +119,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   follow,
   'follow-branch': followBranch,
   'follow-load': followLoad,
+  'large-database': largeDatabase,
   scale: sizes,
   growth,
   'heavy-writes': heavyWrites,
@@ -140,6 +142,8 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
 };
 
 const KNOWN = [...Object.keys(PART_QUESTIONS), ...Object.keys(QUESTIONS)];
+/** These take too long and too much disk space for a default run. */
+const ONLY_BY_NAME = ['large-database'];
 /** Maps former benchmark names, which `--only` still accepts, to the current names. */
 const FORMER_NAMES = new Map([['way-in', 'proxy-overhead']]);
 
@@ -158,13 +162,16 @@ const {
   json,
 } = new Command('npm run bench --')
   .description(
-    'Asks Strata and a vanilla Postgres in turns, and prints figures and ratios. Without options: everything.',
+    'Asks Strata and a vanilla Postgres in turns, and prints figures and ratios. Without options: all but the largest.',
   )
   .option('--quick', 'short rounds, for a look', false)
   .addOption(
     new Option('--only <names>', `some of the questions, with commas between: ${KNOWN.join(', ')}`)
       .argParser(parseNames)
-      .default(KNOWN, 'all'),
+      .default(
+        KNOWN.filter((name) => !ONLY_BY_NAME.includes(name)),
+        `all but ${ONLY_BY_NAME.join(', ')}`,
+      ),
   )
   .option('--sync-delay <ms>', 'both on a disk whose flushes take so much longer', parseMilliseconds, 0)
   .option('--json', 'the rows as JSON instead of a table', false)

@@ -1,7 +1,8 @@
 /**
  * Measures branches of a parent on which pgbench writes without a rate limit. Each round creates a branch, scans its
  * largest table once, and deletes it. The baseline is the same scan on the busy parent. The benchmark then reports
- * which parts of the data directory have grown. STRATA_BENCH_GB is the size of the pgbench data (0.45 by default).
+ * which parts of the data directory have grown. STRATA_BENCH_GB is the size of the pgbench data (0.45 by default). The
+ * parent has shared buffers for that data.
  */
 import assert from 'node:assert/strict';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -41,6 +42,7 @@ export async function busyParent({ quick }: { readonly quick: boolean }): Promis
     const parent = platform.connectionString;
     await load(parent, scale);
     await platform.caughtUp(quick ? 1_000 : undefined);
+    await platform.restartIfAdvised();
     const [before, walBefore] = [platform.diskAccount(), Number(await platform.value(parent, WAL_BYTES))];
     const rounds: Round[] = [];
     await besidePgbench(parent, WRITERS, async () => {

@@ -109,7 +109,7 @@ function methods(): FollowMethod[] {
 }
 
 /** The source has the major version of the installed client programs, because they are the baseline. */
-async function createSource(settings: Readonly<Record<string, string>>): Promise<FollowedSource> {
+export async function createSource(settings: Readonly<Record<string, string>>): Promise<FollowedSource> {
   requirePgbench();
   const version = Number(/\d+/.exec((await run('pg_dump', ['--version'])).stdout)![0]);
   const source = await FollowedSource.create({
@@ -142,7 +142,11 @@ function row(question: string, unit: string, vanilla: number | undefined, strata
 }
 
 /** Resolves when the initial copy of the source into the followed branch is complete. */
-async function startFollowing({ source, platform, method }: Setting): Promise<FollowedProject> {
+export async function startFollowing({
+  source,
+  platform,
+  method,
+}: Pick<Setting, 'source' | 'platform' | 'method'>): Promise<FollowedProject> {
   const body = { follow: { name: method, method, connection_string: source.url() } };
   const followed = new FollowedProject(platform, (await request(platform, 'POST /follows', { body })).follow);
   for (let status = await followed.status(); status.state !== 'following'; status = await followed.status()) {

@@ -12,12 +12,14 @@ const ROUNDS = 5;
 type Measured = Record<'a new branch' | 'a wake' | 'a branch after a suspend' | 'a wake without a cache', number[]>;
 
 export async function manyTables({ quick }: { readonly quick: boolean }): Promise<Row[]> {
-  const tenants = quick ? 100 : 1000;
+  const [tenants, idleMs] = quick ? [100, 1_000] : [1000, undefined];
   const platform = await BenchedPlatform.start();
   try {
     await addTenants(platform, 1, 1);
+    await platform.caughtUp(idleMs);
     const few = await measure(platform, 'few');
     await addTenants(platform, 2, tenants);
+    await platform.caughtUp(idleMs);
     const many = await measure(platform, 'many');
     return (Object.keys(few) as (keyof Measured)[]).map((name) => ({
       question: `first row of ${name}, ${tenants * TABLES_PER_TENANT} tables`,
@@ -44,7 +46,6 @@ async function addTenants(platform: BenchedPlatform, first: number, last: number
       COMMIT;
     END LOOP; END $$`,
   );
-  await platform.caughtUp();
 }
 
 async function measure(platform: BenchedPlatform, prefix: string): Promise<Measured> {
@@ -56,7 +57,16 @@ async function measure(platform: BenchedPlatform, prefix: string): Promise<Measu
     return times;
   };
   const branches = (name: string): Promise<number[]> =>
-    rounds((round) => elapsedMs(async () => firstRow(await platform.createEndpoint(`${prefix}-${name}-${round}`))));
+    rounds(async (round) => {
+      // Branches of one LSN would share their basebackup.
+      await platform.value(platform.connectionString, `UPDATE s1.t2 SET v = 'y'`);
+      const startMs = performance.now();
+      const branch = await platform.createBranchWithEndpoint(`${prefix}-${name}-${round}`);
+      await firstRow(branch.uri);
+      const ms = performance.now() - startMs;
+      await platform.deleteBranch(branch);
+      return ms;
+    });
   const wakes = (isCold: boolean): Promise<number[]> =>
     rounds(async () => {
       await platform.suspend();

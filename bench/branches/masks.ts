@@ -13,7 +13,7 @@ import { elapsedMs, median, type Row } from '../harness/measure.ts';
 import { type Vanilla, withVanilla } from '../harness/vanilla.ts';
 import { withPeakUsage } from './peak-usage.ts';
 
-const ROWS_PER_GB = 10_000_000;
+export const ROWS_PER_GB = 10_000_000;
 const CHANGED_ROW_COUNT = 1000;
 /**
  * The fraction of rows that the large refresh changes. At 1 GB, that is 600,000 rows, above a merge's limit of 500,000.
@@ -21,7 +21,15 @@ const CHANGED_ROW_COUNT = 1000;
 const MANY_ROWS_PART = 0.06;
 const ROUNDS = 3;
 const INGEST_MS_MAX = 600_000;
-const COLUMNS = { id: 'keep', email: 'email', name: 'name', phone: 'phone', born: 'shift', code: 'hash', n: 'keep' };
+export const COLUMNS = {
+  id: 'keep',
+  email: 'email',
+  name: 'name',
+  phone: 'phone',
+  born: 'shift',
+  code: 'hash',
+  n: 'keep',
+};
 
 type Report = (what: string, figure: number, unit: string, note?: string) => void;
 type Options = { readonly quick: boolean };
@@ -35,6 +43,14 @@ export function masks(options: Options): Promise<Row[]> {
 
 export function masksLargeRefresh(options: Options): Promise<Row[]> {
   return withMaskedBranches(options, [1], (project) => project.refreshMany());
+}
+
+/** Returns the SQL that creates the table to mask. A series in the select list needs no temporary file. */
+export function createPeople(rowCount: number): string {
+  return `CREATE TABLE people AS SELECT id, 'user' || id || '@shop.test' AS email, 'Ann Lee' || id % 997 AS name,
+      '+1555' || id AS phone, date '1950-01-01' + id % 20000 AS born, id AS code, 0 AS n
+    FROM (SELECT generate_series(1, ${rowCount}) AS id) AS ids;
+    ALTER TABLE people ADD PRIMARY KEY (id)`;
 }
 
 /** Imports and copies a database for each fraction of the size, and then calls `measure`. */
@@ -80,13 +96,7 @@ class MeasuredProject {
   async importFrom({ connectionString }: Vanilla): Promise<number> {
     const url = connectionString.replace(/postgres$/, this.#name);
     await this.#platform.psql(`CREATE DATABASE ${this.#name}`, connectionString);
-    await this.#platform.psql(
-      `CREATE TABLE people AS SELECT id, 'user' || id || '@shop.test' AS email, 'Ann Lee' || id % 997 AS name,
-        '+1555' || id AS phone, date '1950-01-01' + id % 20000 AS born, id AS code, 0 AS n
-      FROM generate_series(1, ${this.#rowCount}) id;
-      ALTER TABLE people ADD PRIMARY KEY (id); CHECKPOINT`,
-      url,
-    );
+    await this.#platform.psql(`${createPeople(this.#rowCount)}; CHECKPOINT`, url);
     const importMs = await elapsedMs(() => this.#platform.cli(['import', '--from', url, '--name', this.#name]));
     this.#report('import', importMs / 1000, 's');
     // Autovacuum would otherwise write every page during a later measurement, on both servers.

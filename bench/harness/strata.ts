@@ -8,6 +8,7 @@ import { promisify } from 'node:util';
 import { Client } from 'pg';
 import { PageClient } from '../../src/api/pages.ts';
 import type { Branch } from '../../src/api/v2/branches.ts';
+import type { DoctorReport } from '../../src/api/v2/monitoring.ts';
 import { signToken } from '../../src/base/trust/identity.test-data.ts';
 import { type Lsn, parseLsn } from '../../src/postgres/lsn.ts';
 import { baseDirectoriesIn } from '../../test/end-to-end/compute/base-directories.ts';
@@ -238,6 +239,14 @@ export class BenchedPlatform {
 
   async cli(args: readonly string[]): Promise<void> {
     await this.#platform.cli(args);
+  }
+
+  /** Restarts the first endpoint if `strata doctor` advises that, because its data has outgrown its shared buffers. */
+  async restartIfAdvised(): Promise<void> {
+    const { notes = [] } = (await this.#platform.api('GET', '/doctor')).body as DoctorReport;
+    if (!notes.some((note) => note.includes(`strata endpoints suspend ${this.#endpointId}`))) return;
+    await this.suspend();
+    await this.firstRow(this.connectionString);
   }
 
   async suspend(): Promise<void> {

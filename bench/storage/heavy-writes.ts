@@ -6,6 +6,9 @@
  * The total of bytes is that of the disk, so nothing else may write to it. Postgres gets what the other processes leave
  * of that total. The kernel's own count for Postgres is too high, because a small write counts as a whole folio.
  *
+ * Strata's endpoint has no size, and starts empty. After the load and the index builds, it is restarted with shared
+ * buffers for its data, as an import does and as `strata doctor` advises.
+ *
  * STRATA_BENCH_GB is the size of the table with its indexes. STRATA_BENCH_SECONDS is the duration of the random writes.
  */
 import { execFileSync } from 'node:child_process';
@@ -21,6 +24,7 @@ import { withSizedVanilla } from '../harness/vanilla.ts';
 
 /** The size of a row with its index entries, after the backfill. */
 const ROW_BYTES = 425;
+const INDEX_STEP = 'build two indexes';
 const ACCOUNTS = 50_000;
 const CLIENTS = ['-c', '8', '-j', '2'];
 
@@ -36,6 +40,8 @@ interface Side {
   readonly pid: number;
   /** Returns a figure for each kind of process other than Postgres. */
   readonly besidesPostgres: (ofTree: (pid: number) => number) => ReadonlyMap<string, number>;
+  /** Restarts Postgres if its data has outgrown its shared buffers. */
+  readonly resize?: () => Promise<void>;
   /** Resolves to the milliseconds until a new branch returns its first row. */
   readonly branch?: () => Promise<number>;
   /** Resolves to the milliseconds until all background work has finished. */
@@ -65,6 +71,8 @@ export async function heavyWrites({ quick }: { readonly quick: boolean }): Promi
 
 function sideOf(platform: BenchedPlatform): Side {
   const url = platform.connectionString;
+  /** The figures of the Postgres before the restart, which the supervisor's figures include from then on. */
+  const ofEarlier = new Map<(pid: number) => number, number>();
   return {
     url,
     pid: platform.pid,
@@ -73,7 +81,7 @@ function sideOf(platform: BenchedPlatform): Side {
       const named = (name: RegExp): number[] =>
         platform.processes().flatMap(({ pid, command }) => (name.test(command) ? [pid] : []));
       const all = ofTree(platform.pid);
-      const postgres = sum(platform.postmasters());
+      const postgres = sum(platform.postmasters()) + (ofEarlier.get(ofTree) ?? 0);
       const safekeeper = sum(named(/safekeeper \d+$/));
       const pageserver = sum(named(/pageserver$/));
       return new Map([
@@ -81,6 +89,12 @@ function sideOf(platform: BenchedPlatform): Side {
         ['safekeeper', safekeeper],
         ['pageserver', pageserver],
       ]);
+    },
+    resize: async () => {
+      const [pid] = platform.postmasters();
+      const figures = [processTreeCpuSeconds, processTreeWrittenBytes].map((ofTree) => [ofTree, ofTree(pid!)] as const);
+      await platform.restartIfAdvised();
+      if (platform.postmasters()[0] !== pid) for (const [ofTree, figure] of figures) ofEarlier.set(ofTree, figure);
     },
     branch: () =>
       elapsedMs(async () => platform.value(await platform.createEndpoint('after-bulk-work'), 'TABLE event LIMIT 1')),
@@ -91,8 +105,7 @@ function sideOf(platform: BenchedPlatform): Side {
 async function measure(side: Side, size: Size): Promise<Figures> {
   const figures: Figures = new Map();
   const note = (question: string, unit: string, value: number): void => void figures.set(question, { value, unit });
-  const client = new Client({ connectionString: withoutVerification(side.url) });
-  await client.connect();
+  let client = await connect(side);
   try {
     const walBytes = async (): Promise<number> =>
       Number((await client.query<{ n: string }>(`SELECT pg_current_wal_lsn() - '0/0' AS n`)).rows[0]!.n);
@@ -100,7 +113,15 @@ async function measure(side: Side, size: Size): Promise<Figures> {
     const cpuBefore = cpuSecondsOf(side);
     const writtenBefore = writtenBytesOf(side);
 
-    for (const [step, sql] of bulkSteps(size.rowCount)) note(step, 'ms', await elapsedMs(() => client.query(sql)));
+    for (const [step, sql] of bulkSteps(size.rowCount)) {
+      note(step, 'ms', await elapsedMs(() => client.query(sql)));
+      if (step !== INDEX_STEP || side.resize === undefined) continue;
+      await client.end();
+      note('restart with larger shared buffers', 'ms', await elapsedMs(side.resize));
+      client = await connect(side);
+    }
+    const buffers = `SELECT pg_size_bytes(current_setting('shared_buffers')) / 1e6 AS n`;
+    note('shared buffers', 'MB', Number((await client.query<{ n: string }>(buffers)).rows[0]!.n));
     if (side.branch !== undefined) note('first row of a branch, directly afterwards', 'ms', await side.branch());
     const { rate, p99Ms } = await randomWrites(side.url, size);
     note('random updates and inserts, 8 clients', 'tx/s', rate);
@@ -121,6 +142,12 @@ async function measure(side: Side, size: Size): Promise<Figures> {
   } finally {
     await client.end();
   }
+}
+
+async function connect({ url }: Side): Promise<Client> {
+  const client = new Client({ connectionString: withoutVerification(url) });
+  await client.connect();
+  return client;
 }
 
 function cpuSecondsOf({ pid, besidesPostgres }: Side): ReadonlyMap<string, number> {
@@ -156,7 +183,7 @@ function bulkSteps(rowCount: number): (readonly [string, string])[] {
        INSERT INTO event SELECT md5(g::text)::uuid, g % ${ACCOUNTS}, now() - g * interval '1 s', 0, ${body}
        FROM generate_series(1, ${rowCount}) g`,
     ],
-    ['build two indexes', 'ALTER TABLE event ADD PRIMARY KEY (id); CREATE INDEX ON event (account, at)'],
+    [INDEX_STEP, 'ALTER TABLE event ADD PRIMARY KEY (id); CREATE INDEX ON event (account, at)'],
     ['backfill a quarter of the rows', `UPDATE event SET hits = 1 WHERE account < ${ACCOUNTS / 4}`],
     ['vacuum', 'VACUUM ANALYZE event'],
   ];
