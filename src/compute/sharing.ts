@@ -64,5 +64,6 @@ export function baseGroupOf(
 
 function userOf({ spec, environment }: ComputeOptions): BaseUser | undefined {
   const group = baseGroupOf(spec, environment);
-  return group && { ...group, timelineId: spec.timelineId, pageserver: environment.pageserver };
+  const { timelineId, hasNoClients } = spec;
+  return group && { ...group, timelineId, hasNoClients, pageserver: environment.pageserver };
 }

@@ -258,6 +258,13 @@ test('a base at an earlier point to which computes return is kept for an hour af
   assert.deepEqual(await survivors(bases, all, 61 * 60_000), ['head']);
 });
 
+test('a base at an earlier point is not kept for a compute without clients', async () => {
+  const bases = open('refreshed');
+  const all = { head: await attachAt(bases, 200), previous: await attachAt(bases, 100, { hasNoClients: true }) };
+  for (const base of Object.values(all)) base.release();
+  assert.deepEqual(await survivors(bases, all), ['head']);
+});
+
 test('a base from before an agent restart is kept, because unknown caches may refer to it', async () => {
   const earlier = await attachAt(open('inherited'), 100);
   earlier.release();

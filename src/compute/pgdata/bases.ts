@@ -79,6 +79,8 @@ export interface BaseGroup {
 
 export interface BaseUser extends BaseGroup {
   readonly timelineId: string;
+  /** True for a compute of a diff, a merge or a masked refresh. */
+  readonly hasNoClients?: boolean | undefined;
   /** A pageserver client with a token for `timelineId`. */
   readonly pageserver: Pick<PageserverClient, 'chooseBase'> & LeaseClient;
 }
@@ -102,7 +104,7 @@ interface Base extends BaseDescription {
   isObsolete: boolean;
   /** The directories whose page maps refer to the base. Undefined if an earlier process created the base. */
   readonly referrers: BaseReferrers | undefined;
-  /** True if a compute got the base although a later one existed, as the branches of an old snapshot do. */
+  /** True if a compute with clients got the base although a later one existed, as branches of an old snapshot do. */
   isRevisited: boolean;
 }
 
@@ -366,7 +368,8 @@ export class Bases {
       if (other.point.timelineId !== point.timelineId) continue;
       if (other.point.lsn < point.lsn) this.#superseded.add(other);
       if (other.point.lsn <= point.lsn) continue;
-      base.isRevisited = true;
+      // Each masked refresh returns to the point of the previous one, and never again.
+      if (user.hasNoClients !== true) base.isRevisited = true;
       this.#superseded.add(base);
     }
     try {
