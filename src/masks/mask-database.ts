@@ -171,7 +171,9 @@ async function write(
       work,
     );
   // An extension's script writes rows of its own, so its tables are always replaced as a whole.
-  const configuration = allWork.filter((each) => !work.includes(each)).map((each) => ({ ...each, changes: undefined }));
+  const configuration = allWork
+    .filter((each) => each.plan.table.isOfExtension)
+    .map((each) => ({ ...each, changes: undefined }));
   for (const each of configuration) {
     result.deletedRowCount += (await deleteRows(target, { base, source }, each, secret)).rowCount;
     await insert(main, each, (count) => onRows(each, count));
