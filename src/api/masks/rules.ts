@@ -28,9 +28,10 @@ export const DEFAULT_SHIFT_DAYS = 180;
 /**
  * Selects the results of the masks. A refresh finds a row by masking its old key again, so a branch keeps its version
  * until its next full copy. Version 2 ignores letter case, and keeps dates and documents inside JSON strings valid.
+ * Version 3 reads every notation of YAML's integers.
  */
-export type MaskVersion = 1 | 2;
-export const NEWEST_MASK_VERSION: MaskVersion = 2;
+export type MaskVersion = 1 | 2 | 3;
+export const NEWEST_MASK_VERSION: MaskVersion = 3;
 
 /** A rule for one value: a cell, an element of an array, or a part of a JSON document. */
 export type ValueRule =

@@ -4,13 +4,15 @@
  * must leave out a newer field that has its default value.
  */
 import { parseRules } from '../../api/masks/rules-document.ts';
-import { type MaskRule, type MaskRules, type MaskVersion, NEWEST_MASK_VERSION } from '../../api/masks/rules.ts';
+import type { MaskRule, MaskRules, MaskVersion } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Metadata } from '../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 
 /** The first cluster version whose nodes know more than the rules of release 0.13. */
 export const NEWER_RULES_CLUSTER_VERSION = 15;
+/** The first cluster version whose nodes know each mask version. */
+const MASK_CLUSTER_VERSIONS = { 2: NEWER_RULES_CLUSTER_VERSION, 3: 17 } as const;
 
 const DATABASE_FIELDS = ['name', 'tables', 'largeObjects', 'comments', 'defaults', 'reviewedObjects'];
 const WORDS = 'keep null hash email name first_name last_name username phone address city company url ip text';
@@ -33,7 +35,9 @@ export function acceptRules(metadata: Metadata, document: unknown): MaskRules {
 
 /** Returns the mask version for a full copy: the newest that every node of the cluster can refresh. */
 export function usableMaskVersion(metadata: Metadata): MaskVersion {
-  return clusterVersionObstacle(metadata, NEWER_RULES_CLUSTER_VERSION) === undefined ? NEWEST_MASK_VERSION : 1;
+  const isUsable = (version: MaskVersion): boolean =>
+    version === 1 || clusterVersionObstacle(metadata, MASK_CLUSTER_VERSIONS[version]) === undefined;
+  return ([3, 2, 1] as const).find(isUsable)!;
 }
 
 function* newerParts(rules: MaskRules): Generator<string> {

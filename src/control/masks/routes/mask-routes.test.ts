@@ -69,7 +69,7 @@ test('rules that release 0.13 does not know are rejected until the cluster has v
   await refresh({ rules: filtered });
 });
 
-test('a branch gets the newest masks only at a full copy, and only once the cluster has version 15', async () => {
+test('a branch gets the newest masks only at a full copy, and only once the cluster version allows them', async () => {
   await using api = new Api();
   const { metadata, masker } = api.world;
   const settings = new Settings(metadata);
@@ -92,6 +92,9 @@ test('a branch gets the newest masks only at a full copy, and only once the clus
   assert.deepEqual(await run({ rules: rulesWith('hash') }), ['copy', 2]);
   assert.equal((await refresh()).method, 'none');
   assert.deepEqual(await run(), ['changes', 2]);
+  settings.set('cluster-version', '17');
+  assert.deepEqual(await run(), ['changes', 2]);
+  assert.deepEqual(await run({ full: true }), ['copy', 3]);
 });
 
 test('a masked branch shares no history with its source, and only refreshes can change it', async () => {

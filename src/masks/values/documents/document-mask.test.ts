@@ -183,3 +183,25 @@ test('a document stays valid within the length of its column', () => {
   assert.equal(within({ '*': { constant: 'a long constant' } }), '{}');
   assert.match(maskOf('scramble', { lengthMax: 8 })('ann@x.de'), /^(?!ann)[a-z]{3}@[a-z]\.[a-z]{2}$/);
 });
+
+test('from version 3, a YAML integer keeps its notation, and gets the mask of its value', () => {
+  const mask = maskOf('scramble', { maskVersion: 3 });
+  const valueOf = (text: string) => parse(text, { version: '1.1' }) as number;
+  for (let number = 100; number < 400; number++) {
+    const expected = valueOf(mask(`--- ${number}\n`));
+    for (const [start, radix] of [
+      ['0x', 16],
+      ['0b', 2],
+      ['0', 8],
+      ['+0x', 16],
+    ] as const) {
+      const masked = mask(`--- ${start}${number.toString(radix)}\n`);
+      assert.equal(masked, `--- ${start}${expected.toString(radix)}\n`);
+      assert.equal(valueOf(masked), expected);
+    }
+  }
+  assert.equal(mask('--- 1_000_000\n'), mask('--- 1000000\n'));
+  assert.equal(valueOf(mask('--- -0x1F4\n')), valueOf(mask('--- -500\n')));
+  assert.equal(mask("--- '0x1F'\n"), scramble("--- '0x1F'\n"));
+  assert.equal(typeof valueOf(scramble('--- 0x1F\n')), 'string', 'version 2 is unchanged');
+});

@@ -127,7 +127,7 @@ function topOf(rule: Rule, column: ValueShape, secret: string, keepsLength: bool
       depth--;
     }
   };
-  const context: Context = { scramble, embedded };
+  const context: Context = { maskVersion, scramble, embedded };
   if (rule.kind === 'scramble') return new Position(context, [], scramble);
   const wildcards = ({ path }: JsonPathRule): number => path.filter((step) => step === '*').length;
   const paths = rule.paths

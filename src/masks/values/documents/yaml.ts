@@ -16,6 +16,13 @@ const PLAIN_TYPES = [
   ['boolean', /^(?:true|false|yes|no|on|off|[+-]?\.inf|\.nan)$/i],
   ['number', /^-?(?:0|[1-9]\d*)(?:\.\d+(?:e[+-]\d+)?)?$/i],
 ] as const;
+/** The notations of integers in YAML 1.1 and 1.2, with the prefix by which `BigInt` knows each. */
+const INTEGER_NOTATIONS = [
+  { pattern: /^([+-]?)(0x)([\da-fA-F][\da-fA-F_]{0,99})$/, radix: 16, prefix: '0x' },
+  { pattern: /^([+-]?)(0b)([01][01_]{0,99})$/, radix: 2, prefix: '0b' },
+  { pattern: /^([+-]?)(0o?)([0-7][0-7_]{0,99})$/, radix: 8, prefix: '0o' },
+  { pattern: /^([+-]?)()([1-9]\d{0,99}_[\d_]{0,99})$/, radix: 10, prefix: '' },
+] as const;
 const FIELD_NAME = /^(?:<<|:?[a-z_][\w.-]*)$/;
 /** The tags of values that name a part of the program, without which Ruby cannot load the document. */
 const CODE_TAG = /^!ruby\/(?:class|module|object:ActiveSupport::TimeZone)$/;
@@ -165,13 +172,28 @@ function maskScalar(node: yaml.Scalar, position: Position): yaml.Scalar | undefi
   const rest = isBinary ? Buffer.from(text, 'base64').toString() : text.slice(prefix.length);
   const isTyped = isDecimal || /:(?:int|float|bool|null)$/.test(tag) || (isPlain && prefix === '' && tag === '');
   const isNumber = isDecimal && /^-?0\.\d+e-?\d+$/i.test(rest);
-  const type = isNumber ? 'number' : isTyped ? typeOf(rest) : 'string';
-  const masked = position.scalar({ type, text: rest });
+  const integer = isTyped && !isDecimal && position.maskVersion > 2 ? integerOf(rest) : undefined;
+  const type = isNumber || integer !== undefined ? 'number' : isTyped ? typeOf(rest) : 'string';
+  const masked = position.scalar({ type, text: integer?.decimal ?? rest });
   if (masked === undefined) return undefined;
   if (masked === NULL || position.action?.kind === 'replace') return scalarNode(masked);
+  if (integer !== undefined) return like(node, masked.text === integer.decimal ? text : integer.write(masked.text));
   const copy = like(node, isBinary ? Buffer.from(masked.text).toString('base64') : prefix + masked.text);
   if (isTyped && masked.type === 'string' && typeOf(masked.text) !== 'string') copy.type = 'QUOTE_SINGLE';
   return copy;
+}
+
+/** Converts an integer from another notation to decimal digits. `write` converts such digits back. */
+function integerOf(plain: string): { decimal: string; write: (decimal: string) => string } | undefined {
+  for (const { pattern, radix, prefix } of INTEGER_NOTATIONS) {
+    const [, sign, start, digits] = pattern.exec(plain) ?? [];
+    if (digits === undefined) continue;
+    return {
+      decimal: (sign === '-' ? sign : '') + String(BigInt(prefix + digits.replaceAll('_', ''))),
+      write: (decimal) => sign! + start! + BigInt(decimal.replace('-', '')).toString(radix),
+    };
+  }
+  return undefined;
 }
 
 function typeOf(plain: string): Scalar['type'] {
