@@ -11,6 +11,7 @@ import {
   tableNamed,
   type WrittenRule,
 } from '../masks/rules-document.ts';
+import { firstProblems } from '../masks/problems.ts';
 import type { RuleProblem } from '../v2/masks/masks.ts';
 import { CliError } from '../../base/cli-error.ts';
 
@@ -32,22 +33,36 @@ const SYNTAX_HINT = 'check the indentation, and put a value that has a colon, a 
 export class RulesFile {
   readonly path: string;
   readonly text: string;
-  /** The rules as the API takes them. */
+  /** The rules as the API takes them, without those in `mistakes`. */
   readonly document: RulesDocument;
+  /** A message for each rule that cannot be read. */
+  readonly mistakes: string[] = [];
+  readonly #badColumns: DocumentPath[] = [];
   readonly #lines = new LineCounter();
   readonly #yaml: Document;
 
-  /** Throws a `CliError` with the line of the first mistake. */
-  constructor(path: string, text: string) {
+  /** Throws a `CliError` with the line of each mistake. With `skipsBadRules`, those in columns' rules do not throw. */
+  constructor(path: string, text: string, { skipsBadRules = false } = {}) {
     this.path = path;
     this.text = text;
     this.#yaml = parseDocument(withLineFeeds(text), { ...YAML_OPTIONS, lineCounter: this.#lines, prettyErrors: false });
     this.document = this.#read();
-    try {
-      parseRules(this.document);
-    } catch (error) {
-      throw error instanceof RulesError ? this.#error(this.#offsetOf(error.path), error.problem) : error;
+    const isReadable = this.#parse();
+    if (!isReadable || (this.mistakes.length > 0 && !skipsBadRules)) {
+      throw new CliError(firstProblems(this.mistakes).join('\n'), 2);
     }
+    for (const column of this.#badColumns) {
+      const table = column.slice(0, -1).reduce((parent, key) => parent[key] as RulesDocument, this.document);
+      Reflect.deleteProperty(table, column.at(-1)!);
+    }
+  }
+
+  /** Returns true if the problem concerns a column that has no rule only because its rule cannot be read. */
+  isOfBadRule({ database, schema, table, column }: Omit<RuleProblem, 'kind'>): boolean {
+    return this.#badColumns.some(([, badDatabase, , key, badColumn]) => {
+      const named = tableNamed(key!)!;
+      return badDatabase === database && named.schema === schema && named.name === table && badColumn === column;
+    });
   }
 
   /** Formats a problem that the platform found, with the line of the rule, or of its table if the rule is missing. */
@@ -62,6 +77,23 @@ export class RulesFile {
     const key = table === undefined ? undefined : tableKey(this.#yaml, database, schema!, table, section);
     const path = ['databases', database, ...(key === undefined ? [] : [section, key, ...(column ? [column] : [])])];
     return this.#offsetOf(path);
+  }
+
+  /** Collects the mistakes. Returns false if one of them is outside the rule of a column. */
+  #parse(): boolean {
+    const note = ({ path, problem }: RulesError) =>
+      this.mistakes.push(this.#error(this.#offsetOf(path), problem).message);
+    try {
+      parseRules(this.document, (error, column) => {
+        note(error);
+        this.#badColumns.push(column);
+      });
+      return true;
+    } catch (error) {
+      if (!(error instanceof RulesError)) throw error;
+      note(error);
+      return false;
+    }
   }
 
   #read(): RulesDocument {

@@ -6,6 +6,7 @@ export const NO_RULE = 'has no rule: add one, or "keep" to copy its values';
 export const NO_SUCH_OBJECT = 'does not exist: remove its rule';
 
 const LISTED_MAX = 20;
+const PROBLEMS_SHOWN = 100;
 const MISSING = new RegExp(`^column (.+) of database (.+) ${NO_RULE}$`);
 const UNKNOWN = new RegExp(` ${NO_SUCH_OBJECT}s?$`);
 const MORE = /^and (\d+) more$/;
@@ -32,4 +33,10 @@ export function missingRulesIn(error: string): { readonly names: string[]; reado
   const names = lines.flatMap((line) => (MISSING.test(line) ? line.replace(MISSING, '$2.$1') : []));
   if (names.length === 0 || !lines.every((line) => MISSING.test(line) || MORE.test(line))) return undefined;
   return { names, count: names.length + Number(MORE.exec(lines.at(-1)!)?.[1] ?? 0) };
+}
+
+/** Shortens the list of problems of a rules file. */
+export function firstProblems(lines: readonly string[]): string[] {
+  const restCount = lines.length - PROBLEMS_SHOWN;
+  return [...lines.slice(0, PROBLEMS_SHOWN), ...(restCount > 0 ? [`and ${restCount} more`] : [])];
 }

@@ -53,15 +53,18 @@ const OPTIONS = {
 const DATABASE_KEYS = ['tables', 'filters', 'large_objects', 'comments', 'defaults', 'new_columns', 'reviewed_objects'];
 const NAME_PART = /"((?:[^"]|"")+)"|([^".]+)/y;
 
-/** Throws a `RulesError` for the first mistake. */
-export function parseRules(document: unknown): MaskRules {
+/** Receives a mistake in the rule of a column, and the path of that column. The column then has no rule. */
+type OnBadRule = (error: RulesError, column: DocumentPath) => void;
+
+/** Throws a `RulesError` for the first mistake that `onBadRule` does not receive. */
+export function parseRules(document: unknown, onBadRule?: OnBadRule): MaskRules {
   const { databases, reference } = fieldsOf(document, [], ['databases', 'reference']);
   if (databases === undefined) throw new RulesError([], 'there is no key "databases": run "strata masks suggest"');
   if (reference === '') throw new RulesError(['reference'], 'the reference has no name: write it after "reference:"');
   return {
     ...(reference !== undefined && { reference: textOf(reference, ['reference']) }),
     databases: entriesOf(databases, ['databases']).map(([name, each]) =>
-      parseDatabase(name, each, ['databases', name]),
+      parseDatabase(name, each, ['databases', name], onBadRule),
     ),
   };
 }
@@ -92,14 +95,14 @@ export function tableNamed(key: string): { readonly schema: string; readonly nam
   return { schema: parts.length === 2 ? parts[0]! : 'public', name: parts.at(-1)! };
 }
 
-function parseDatabase(name: string, value: unknown, path: DocumentPath): DatabaseRules {
+function parseDatabase(name: string, value: unknown, path: DocumentPath, onBadRule?: OnBadRule): DatabaseRules {
   const fields = fieldsOf(value, path, DATABASE_KEYS);
   const choice = <Word extends string>(key: string, ...words: [Word, Word]) =>
     choiceOf(fields[key], [...path, key], words);
   const seen = new Map<string, string>();
   const tables = entriesOf(fields['tables'], [...path, 'tables']).map(([key, each]) => {
     const at = [...path, 'tables', key];
-    const table = parseTable(key, each, at);
+    const table = parseTable(key, each, at, onBadRule);
     const fullName = joinName([table.schema, table.name]);
     if (seen.has(fullName)) throw new RulesError(at, `${key} and ${seen.get(fullName)} are the same table: remove one`);
     seen.set(fullName, key);
@@ -141,14 +144,22 @@ function parseTableName(key: string, path: DocumentPath): Pick<TableRules, 'sche
   throw new RulesError(path, `invalid table name ${shown(key)}: ${hint}`);
 }
 
-function parseTable(key: string, value: unknown, path: DocumentPath): TableRules {
+function parseTable(key: string, value: unknown, path: DocumentPath, onBadRule?: OnBadRule): TableRules {
   const table = parseTableName(key, path);
   if (typeof value === 'string' && value.toLowerCase() === 'empty') return { ...table, isEmpty: true, columns: [] };
   if (typeof value === 'string' && value !== '') {
     const hint = 'write "empty", or a rule for each column on the following lines';
     throw new RulesError(path, `invalid rule ${shown(value)} for table ${key}: ${hint}`);
   }
-  const columns = entriesOf(value, path).map(([name, rule]) => ({ name, rule: parseRule(rule, [...path, name]) }));
+  const columns = entriesOf(value, path).flatMap(([name, rule]) => {
+    try {
+      return [{ name, rule: parseRule(rule, [...path, name]) }];
+    } catch (error) {
+      if (onBadRule === undefined || !(error instanceof RulesError)) throw error;
+      onBadRule(error, [...path, name]);
+      return [];
+    }
+  });
   return { ...table, columns };
 }
 

@@ -1,5 +1,6 @@
 /** What the commands for masked branches share: checking a rules file, and describing the state of a branch. */
 import { resolve } from 'node:path';
+import { firstProblems } from '../../api/masks/problems.ts';
 import type { BranchParams } from '../../api/v2/client-helpers.ts';
 import type { Masking, MaskRun, RuleProblem, RuleWarning } from '../../api/v2/masks/masks.ts';
 import type { Project } from '../../api/v2/projects.ts';
@@ -10,16 +11,14 @@ import type { PlatformClient } from '../client/platform.ts';
 import { readTextFile } from '../client/text-file.ts';
 import type { RulesFile } from '../../api/client/rules-file.ts';
 
-const PROBLEMS_SHOWN = 100;
-
 export function pathIn({ directory = process.cwd() }: CliContext, path: string): string {
   return resolve(directory, path);
 }
 
-export async function readRules(context: CliContext, path: string): Promise<RulesFile> {
+export async function readRules(context: CliContext, path: string, { skipsBadRules = false } = {}): Promise<RulesFile> {
   const next = `draft one with "strata masks suggest --file ${quoteForShell(path)}"`;
   const text = readTextFile(pathIn(context, path), `the rules file ${path}`, next);
-  return new (await import('../../api/client/rules-file.ts')).RulesFile(path, text);
+  return new (await import('../../api/client/rules-file.ts')).RulesFile(path, text, { skipsBadRules });
 }
 
 interface CheckOptions {
@@ -40,17 +39,18 @@ export async function checkRules(
   const route = 'POST /projects/:project/branches/:branch/masks/check';
   const query = { sample: onSampled !== undefined };
   const answer = await api.request(route, { project, branch, query, body: { rules: file.document } });
-  const problems = answer.problems.filter((problem) => !isIgnored(problem));
+  const problems = answer.problems.filter((problem) => !isIgnored(problem) && !file.isOfBadRule(problem));
   onSampled?.(problems, answer.warnings ?? []);
-  if (problems.length === 0) return;
+  const described = [...file.mistakes, ...problems.map((problem) => file.describe(problem))];
+  if (described.length === 0) return;
   const suggest = `strata masks suggest ${quoteForShell(name)} --file ${quoteForShell(file.path)}`;
   const lines = [
-    `${file.path} has ${formatCount(problems.length, 'problem')} with branch ${name}`,
-    ...problems.slice(0, PROBLEMS_SHOWN).map((problem) => file.describe(problem)),
-    ...(problems.length > PROBLEMS_SHOWN ? [`and ${problems.length - PROBLEMS_SHOWN} more`] : []),
+    `${file.path} has ${formatCount(described.length, 'problem')} with branch ${name}`,
+    ...firstProblems(described),
     ...(problems.some(({ kind }) => kind === 'missing') ? [`to draft the missing rules, run: ${suggest}`] : []),
   ];
-  throw new CliError(printable(lines.join('\n')), 1, { code: 'CONFLICT' });
+  const message = printable(lines.join('\n'));
+  throw file.mistakes.length > 0 ? new CliError(message, 2) : new CliError(message, 1, { code: 'CONFLICT' });
 }
 
 export async function listMasked(api: PlatformClient, project: Project): Promise<readonly Masking[]> {

@@ -83,12 +83,12 @@ function checkCommand(context: CliContext): Command {
   return branchCommand('check', 'try a rules file on the schema and a sample of a branch', CHECK_HELP)
     .argument('<file>', 'path of the rules file')
     .action(async (path: string, options: BranchOptions) => {
-      const file = await readRules(context, path);
+      const file = await readRules(context, path, { skipsBadRules: true });
       const { api, params, branch } = await openBranch(context, options);
       await checkRules(api, { ...params, name: branch.name }, file, {
         onSampled: (problems, warnings) => {
           for (const warning of warnings) context.printError(printable(`warning: ${file.describe(warning)}`));
-          if (problems.length > 0 && options.output !== 'json') return;
+          if (file.mistakes.length > 0 || (problems.length > 0 && options.output !== 'json')) return;
           show(
             context,
             options,

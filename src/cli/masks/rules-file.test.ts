@@ -105,3 +105,17 @@ test("drafting masking rules adds only the missing ones, and leaves the file's o
   );
   assert.deepEqual(Object.keys(columnsOf(text)), ['id', odd.name, 'no']);
 });
+
+test('all rules that cannot be read are reported at once, or skipped for a check', () => {
+  const text = lines('id: keep', 'name: nmae', 'email: emial');
+  assert.throws(() => read(text), /:6: unknown rule "nmae".*\nmasks.yaml:7: unknown rule "emial"/);
+  assert.throws(() => read(`${text}    comments: all\n`), /"nmae".*\n.*"emial".*\n.*:8: invalid value "all"/);
+  const file = new RulesFile('masks.yaml', text, { skipsBadRules: true });
+  assert.equal(file.mistakes.length, 2);
+  assert.deepEqual(file.document, { databases: { shop: { tables: { users: { id: 'keep' } } } } });
+  const problem = { database: 'shop', schema: 'public', table: 'users', message: 'no rule' };
+  assert.deepEqual(
+    ['name', 'born'].map((column) => file.isOfBadRule({ ...problem, column })),
+    [true, false],
+  );
+});

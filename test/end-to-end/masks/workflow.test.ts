@@ -17,6 +17,8 @@ void describe('a masked branch for each developer', () => {
     assert(!rules.includes(MARKER));
     writeFileSync(shop.rulesPath, rules.replace('user_email: email', 'user_email: keep'));
     assert.match(await shop.failure('masks check RULES'), /masks\.yaml:\d+: .*user_email .*cannot be kept/);
+    writeFileSync(shop.rulesPath, rules.replace('user_email: email', 'user_email: keep').replace(': name', ': nmae'));
+    assert.match(await shop.failure('masks check RULES'), /has 2 problems.*\n.*"nmae".*\n.*cannot be kept/);
     await shop.platform.psql(`ALTER TABLE users ADD CONSTRAINT named CHECK (full_name <> '')`);
     writeFileSync(shop.rulesPath, rules.replace('full_name: name', `full_name: {constant: ''}`));
     for (const command of ['masks check RULES', 'branches create safe --masked RULES']) {
