@@ -340,6 +340,29 @@ test('the main thread continues if a worker thread dies while it waits for a rea
   assertSameHistory(timeline, [lastLsn]);
 });
 
+test('the bound on used xids stays exact when records wait for the disk', async (context) => {
+  const timelines = await openStore();
+  const timeline = timelines.get(ROOT);
+  const put = timeline.put.bind(timeline);
+  const aborted = new Set<Lsn>();
+  timeline.put = (key, lsn, value) => {
+    if (aborted.has(lsn) || compareKeys(key, CHECKPOINT_STATE_KEY) !== 0) return put(key, lsn, value);
+    aborted.add(lsn);
+    throw new UncachedError('layer', Promise.resolve());
+  };
+  const lastLsn = recordEnds.find((lsn) => lsn > startLsn + 1_000_000)!;
+  await receive(context, timelines, new IngestThreads(silent, 0), wal.subarray(0, lastLsn - startLsn));
+  await timeline.waitLsn(lastLsn, TIMEOUT_MS);
+  assert(aborted.size > 3);
+  let nextXid = decodeCheckpointState(timeline.getImage(CHECKPOINT_STATE_KEY, startLsn)!).checkPoint.nextXid;
+  for (const { xid, endLsn } of cluster.records(startLsn)) {
+    if (endLsn > lastLsn) break;
+    nextXid = Math.max(nextXid, xid + 1);
+    assert(decodeCheckpointState(timeline.getImage(CHECKPOINT_STATE_KEY, endLsn)!).unseenXid <= nextXid);
+  }
+  assertSameHistory(timeline, [lastLsn]);
+});
+
 test('STRATA_PAGESERVER_THREADS accepts only whole numbers', () => {
   assert.deepEqual(
     ['0', ' 3 ', '64'].map((setting) => threadCount(setting)),

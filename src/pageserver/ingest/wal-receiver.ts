@@ -76,7 +76,7 @@ interface Reception {
   /** The end of the received WAL, which may lie beyond the last complete record. */
   receivedLsn: Lsn;
   ingest: Ingest | undefined;
-  /** What the last worker thread that ingested this timeline has left for the next `Ingest`. */
+  /** What a worker thread, or an `Ingest` whose record was aborted, has left for the next `Ingest`. */
   handover: Handover | undefined;
   /** No worker thread takes over ingest before this LSN. */
   threadFromLsn: Lsn;
@@ -453,6 +453,7 @@ export class WalReceiver {
         }
         abortCount = 0;
       } catch (error) {
+        reception.handover = reception.ingest?.handover ?? reception.handover;
         reception.ingest = undefined;
         if (error instanceof NotPrepared) throw error.reason;
         if (error instanceof UncachedError) {
