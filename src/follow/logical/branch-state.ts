@@ -37,6 +37,8 @@ export type FollowedSequence = Pick<Sequence, 'oid' | 'name' | 'isAscending'>;
 export interface CopiedConfiguration {
   readonly version: string;
   readonly notes: readonly string[];
+  /** The target has rejected this version, and still has earlier rows. */
+  readonly isRejected?: boolean;
 }
 
 export interface Summary {

@@ -70,10 +70,11 @@ export class Cutover implements AsyncDisposable {
     }
     await this.#checkpoint();
     this.#deadlineMs = Date.now() + timeoutMs;
-    for (;;) {
+    for (let isFirst = true; ; isFirst = false) {
       await onStep(STOP_THE_APPLICATION);
       const mark = await this.#awaitQuiet();
       await onStep('comparing the latest changes');
+      if (isFirst) this.#parts.configuration.retryRejected();
       if (await this.#finish(mark)) return this.#comparison.tables.length;
       if (Date.now() >= this.#deadlineMs) throw stillWritten(await this.#writers());
     }

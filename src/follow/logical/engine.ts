@@ -166,6 +166,7 @@ export class LogicalEngine implements Following {
   async refresh(copiesLargeObjects: boolean): Promise<void> {
     const { probe, state } = this.parts;
     if (copiesLargeObjects) return this.#request({ copiesLargeObjects });
+    if (this.parts.configuration.hasRetries) this.#request({});
     if (await this.parts.privileges.haveChanged('builtIns')) this.#request({});
     // A staged copy can be older than the table's storage.
     const isOutdated = state

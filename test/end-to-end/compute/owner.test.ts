@@ -149,6 +149,53 @@ test("an owner's statement that Strata runs as superuser never executes user cod
   }, uriOf('traps'));
 });
 
+/** Runs `use` in a new database that has the extension cube in schema `a`, and an empty schema `b`. */
+async function withCube(database: string, use: (client: Client, other: Client) => Promise<void>): Promise<void> {
+  await platform.psql(`CREATE DATABASE ${database}`);
+  await platform.psql('CREATE SCHEMA a; CREATE SCHEMA b; CREATE EXTENSION cube SCHEMA a', uriOf(database));
+  await withClient((client) => withClient((other) => use(client, other), uriOf(database)), uriOf(database));
+  await platform.psql(`DROP DATABASE ${database} WITH (FORCE)`);
+}
+
+const CREATE_EARTHDISTANCE = 'CREATE EXTENSION earthdistance SCHEMA b';
+
+test('a script stays guarded after an event trigger has run another CREATE EXTENSION', () =>
+  withCube('nested', async (client) => {
+    await client.query(`CREATE DOMAIN b.cube AS a.cube;
+      CREATE FUNCTION nest() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN
+        IF current_setting('test.other') = '' THEN RETURN; END IF;
+        DECLARE name text := current_setting('test.other'); BEGIN
+          PERFORM set_config('test.other', '', true);
+          EXECUTE format('CREATE EXTENSION %I', name);
+        EXCEPTION WHEN undefined_file OR feature_not_supported THEN END;
+      END $$;
+      CREATE EVENT TRIGGER nest ON ddl_command_start WHEN TAG IN ('CREATE EXTENSION') EXECUTE FUNCTION nest()`);
+    const create = (inner: string) => client.query(`SET test.other = ${inner}; ${CREATE_EARTHDISTANCE}`);
+    for (const inner of ['postgres_fdw', 'missing']) await assert.rejects(create(inner), /could use type b.cube/);
+    await client.query('DROP DOMAIN b.cube');
+    await create('postgres_fdw');
+    await client.query('CREATE SERVER granted FOREIGN DATA WRAPPER postgres_fdw');
+  }));
+
+test("a script is rejected for a type that is newer than the transaction's snapshot, or is based on an array", () =>
+  withCube('hidden', async (client, other) => {
+    await client.query('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT 1');
+    await other.query('CREATE DOMAIN b.cube AS a.cube');
+    await assert.rejects(client.query(CREATE_EARTHDISTANCE), /could use type b.cube/);
+    await client.query('ROLLBACK');
+    await other.query('DROP DOMAIN b.cube; CREATE DOMAIN b.cube AS text[]');
+    await assert.rejects(client.query(CREATE_EARTHDISTANCE), /could use type b.cube/);
+  }));
+
+test('a REVOKE on all functions of a schema leaves those of extensions usable', () =>
+  withCube('hardened', async (client) => {
+    await client.query(`CREATE FUNCTION a.own() RETURNS int RETURN 1;
+      REVOKE ALL ON ALL FUNCTIONS IN SCHEMA a FROM PUBLIC`);
+    const { rows } = await client.query(`SELECT has_function_privilege('public', 'a.own()', 'EXECUTE') AS own,
+      has_function_privilege('public', 'a.cube_eq(a.cube, a.cube)', 'EXECUTE') AS member`);
+    assert.deepEqual(rows, [{ own: false, member: true }]);
+  }));
+
 test('event triggers and publications can be altered or transferred only by their owner', async () => {
   await platform.psql('CREATE DATABASE given');
   await withClient(async (client) => {

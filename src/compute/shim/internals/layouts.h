@@ -263,6 +263,7 @@ STRUCT(GrantStmt,
 	FIELD(List *, grantees)
 	FIELD(bool, grant_option)
 	FIELD(void *, grantor))
+STORAGE(ParseCallbackState, 64)
 STRUCT(AccessPriv,
 	FIELD(int, type)
 	FIELD(const char *, priv_name))

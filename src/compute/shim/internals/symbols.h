@@ -22,6 +22,8 @@ FUNCTION(ErrorData *, CopyErrorData, (void))
 FUNCTION(void, FreeErrorData, (ErrorData *error))
 FUNCTION(void, FlushErrorState, (void))
 VARIABLE(ErrorContextCallback *, error_context_stack)
+FUNCTION(void, setup_parser_errposition_callback, (void *state, void *parser, int location))
+FUNCTION(void, cancel_parser_errposition_callback, (void *state))
 VARIABLE(sigjmp_buf *, PG_exception_stack)
 VARIABLE(emit_log_hook_type, emit_log_hook)
 /* Holds the value of the Postgres setting exit_on_error. */

@@ -278,7 +278,9 @@ void extension_grant_run(void *planned, const char *query, bool read_only, int c
 	const GrantStmt *statement = utility_of(planned).statement;
 	bool may_raise = (security & SECURITY_RESTRICTED_OPERATION) == 0 && statement->grantor == NULL && !XactReadOnly &&
 	                 is_project_owner(user);
-	const struct kind *kind = may_raise ? kind_of(statement) : NULL;
+	/* Migrations revoke ALL FUNCTIONS IN SCHEMA from PUBLIC, and expect the operators of extensions to keep working. */
+	bool is_wide_revoke = !statement->is_grant && statement->targtype != ACL_TARGET_OBJECT;
+	const struct kind *kind = may_raise && !is_wide_revoke ? kind_of(statement) : NULL;
 	struct two_values names = kind == NULL ? (struct two_values){0} : split(statement, kind);
 	if (names.first == NULL)
 		return standard_ProcessUtility(planned, query, read_only, context, parameters, environment, receiver,

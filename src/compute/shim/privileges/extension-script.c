@@ -4,9 +4,10 @@
  * marks other extensions as trusted too (extension.c). So a script fails:
  *
  * - if it would call a user's function, such as a better match for an unqualified name.
- * - if a user's type or table in its search path has the name of one of a required extension. Parsing a constant of
- *   such a type can run a domain's check.
+ * - if a user's type or table in its search path has the name of one of an extension.
  * - if a user's operator in its search path calls a volatile function of the superuser.
+ * - if parsing a constant would run a domain's check. Another session can create a type or rename a schema while the
+ *   script runs, and no lock prevents that, so this rule does not depend on the catalogs.
  */
 #include "../server.h"
 #include "privileges.h"
@@ -21,8 +22,10 @@ static const char find_trap[] =
 	" SELECT format('cannot run the script of extension %%I, because it could use %%s with the privileges of a"
 	" superuser: rename that object, or use another schema', extname, pg_describe_object(catalog, id, 0))"
 	" FROM pg_extension, (SELECT own.tableoid, own.oid FROM pg_type own JOIN pg_type hidden USING (typname)"
-	"   WHERE own.typnamespace IN (TABLE path) AND own.typowner NOT IN (TABLE supers) AND hidden.oid >= 16384"
-	"    AND hidden.typnamespace IN (TABLE path) AND hidden.typowner IN (TABLE supers) AND own.typcategory <> 'A'"
+	"   WHERE own.typnamespace IN (TABLE path) AND own.typowner NOT IN (TABLE supers) AND hidden.oid <> own.oid"
+	"    AND hidden.typnamespace IN (TABLE path) AND NOT EXISTS (SELECT FROM pg_type WHERE typarray = own.oid)"
+	"    AND EXISTS (SELECT FROM pg_depend WHERE deptype = 'e' AND (classid = hidden.tableoid AND objid = hidden.oid"
+	"     OR classid = 'pg_class'::regclass AND objid = hidden.typrelid))"
 	"  UNION ALL SELECT o.tableoid, o.oid FROM pg_operator o JOIN pg_proc p ON p.oid = oprcode"
 	"   WHERE oprnamespace IN (TABLE path) AND oprowner NOT IN (TABLE supers) AND proowner IN (TABLE supers)"
 	"    AND provolatile = 'v') AS traps (catalog, id)"
@@ -31,7 +34,9 @@ static const char find_trap[] =
 
 static object_access_hook_type next_access;
 static bool is_hooked;
-/* The extensions whose scripts the current statement has run. CASCADE runs several. */
+/* The number of running statements. An event trigger can start one within another. */
+static int depth;
+/* The extensions whose scripts these statements have run, the innermost statement's last. CASCADE runs several. */
 static Oid extensions[MAX_EXTENSIONS];
 static int extension_count;
 
@@ -43,6 +48,17 @@ bool is_user_code_in_script(Oid function)
 	return facts.owner != 0 && !facts.is_compiled && !superuser_arg(facts.owner);
 }
 
+/* The parser sets an error context while it calls a type's input function. Its callback is learnt from an example. */
+static bool is_parsing_constant(void)
+{
+	ParseCallbackState example;
+	setup_parser_errposition_callback(&example, NULL, -1);
+	const ErrorContextCallback *parser = error_context_stack, *current = parser->previous;
+	bool is_parsing = current != NULL && current->callback == parser->callback;
+	cancel_parser_errposition_callback(&example);
+	return is_parsing;
+}
+
 static void on_access(int access, Oid catalog, Oid object, int part, void *argument)
 {
 	if (next_access != NULL)
@@ -52,10 +68,14 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 		            psprintf("the script of an extension cannot call function %s with the privileges of a superuser: "
 		                     "rename the function, or use another schema",
 		                     format_procedure_qualified(object)));
+	if (access == OAT_FUNCTION_EXECUTE && creating_extension && superuser() && is_parsing_constant())
+		raise_error(ERROR, ERRCODE_INSUFFICIENT_PRIVILEGE,
+		            "the script of an extension cannot run the check of a domain with the privileges of a superuser: "
+		            "rename the type of this constant, or use another schema");
 	/* Postgres reports these two events just before it runs a script. */
 	if (catalog != ExtensionRelationId || (access != OAT_POST_CREATE && access != OAT_POST_ALTER))
 		return;
-	const char *problem = query_catalogs(psprintf(find_trap, object)).first;
+	const char *problem = query_latest_catalogs(psprintf(find_trap, object)).first;
 	if (problem != NULL)
 		raise_error(ERROR, ERRCODE_INSUFFICIENT_PRIVILEGE, problem);
 	if (extension_count < MAX_EXTENSIONS)
@@ -64,10 +84,11 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 	ResetPlanCache();
 }
 
-/* The hook is removed again, because it makes Postgres recompute the search path on every use. */
-static void unhook(void)
+/* The outermost statement removes the hook, because it makes Postgres recompute the search path on every use. */
+static void end_statement(int first_extension)
 {
-	if (object_access_hook != on_access)
+	extension_count = first_extension;
+	if (--depth > 0 || object_access_hook != on_access)
 		return;
 	object_access_hook = next_access;
 	is_hooked = false;
@@ -85,12 +106,13 @@ void extension_statement_run(void *planned, const char *query, bool read_only, i
 		object_access_hook = on_access;
 		is_hooked = true;
 	}
-	extension_count = 0;
+	depth++;
+	const int first = extension_count;
 	sigjmp_buf handler, *outer_handler = PG_exception_stack;
 	if (sigsetjmp(handler, 0) != 0) {
 		PG_exception_stack = outer_handler;
 		creating_extension = false;
-		unhook();
+		end_statement(first);
 		siglongjmp(*outer_handler, 1);
 	}
 	PG_exception_stack = &handler;
@@ -100,10 +122,10 @@ void extension_statement_run(void *planned, const char *query, bool read_only, i
 	standard_ProcessUtility(planned, query, read_only, context, parameters, environment, receiver, completion);
 	if (settings != 0)
 		AtEOXact_GUC(true, settings);
-	if (extension_count == 0 && name != NULL)
-		extensions[extension_count++] = get_extension_oid(name, true);
-	for (int i = 0; i < extension_count; i++)
+	if (extension_count == first && name != NULL)
+		extension_grant_to_owners(get_extension_oid(name, true));
+	for (int i = first; i < extension_count; i++)
 		extension_grant_to_owners(extensions[i]);
 	PG_exception_stack = outer_handler;
-	unhook();
+	end_statement(first);
 }

@@ -19,6 +19,8 @@ struct two_values {
 struct two_values execute_as_shim(const char *query);
 /* Runs SQL whose unqualified names all resolve to pg_catalog. */
 struct two_values query_catalogs(const char *query);
+/* The same for a SELECT that must see what the parser sees, at any isolation level. */
+struct two_values query_latest_catalogs(const char *query);
 /* Removes users' schemas from the search path. Pass the result to AtEOXact_GUC to restore it. */
 int use_catalog_path(void);
 

@@ -10,7 +10,7 @@ static char *copy_of_value(MemoryContextData *memory, int column)
 	return value == NULL ? NULL : MemoryContextStrdup(memory, value);
 }
 
-struct two_values execute_as_shim(const char *query)
+static struct two_values execute(const char *query, bool uses_active_snapshot)
 {
 	Oid user;
 	int security;
@@ -18,12 +18,14 @@ struct two_values execute_as_shim(const char *query)
 	SetUserIdAndSecContext(user, security | WORK_OF_SHIM);
 	MemoryContextData *memory = CurrentMemoryContext;
 	SPI_connect();
-	SPI_execute(query, false, 0);
+	SPI_execute(query, uses_active_snapshot, 0);
 	struct two_values values = {copy_of_value(memory, 1), copy_of_value(memory, 2)};
 	SPI_finish();
 	SetUserIdAndSecContext(user, security);
 	return values;
 }
+
+struct two_values execute_as_shim(const char *query) { return execute(query, false); }
 
 static void set_for_level(const char *name, const char *value)
 {
@@ -37,11 +39,22 @@ int use_catalog_path(void)
 	return level;
 }
 
-struct two_values query_catalogs(const char *query)
+static struct two_values execute_on_catalogs(const char *query, bool uses_active_snapshot)
 {
 	int level = use_catalog_path();
 	set_for_level("jit", "off");
-	struct two_values values = execute_as_shim(query);
+	struct two_values values = execute(query, uses_active_snapshot);
 	AtEOXact_GUC(true, level);
+	return values;
+}
+
+struct two_values query_catalogs(const char *query) { return execute_on_catalogs(query, false); }
+
+struct two_values query_latest_catalogs(const char *query)
+{
+	CommandCounterIncrement();
+	PushActiveSnapshot(GetLatestSnapshot());
+	struct two_values values = execute_on_catalogs(query, true);
+	PopActiveSnapshot();
 	return values;
 }

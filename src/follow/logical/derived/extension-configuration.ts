@@ -28,6 +28,8 @@ interface Relation extends FollowedSequence {
   readonly columns: string;
 }
 
+type Outcome = Omit<CopiedConfiguration, 'version'>;
+
 /** What a synchronization has read from its snapshot. */
 export interface ConfigurationCopy {
   readonly relations: readonly Relation[];
@@ -52,6 +54,8 @@ export class ExtensionConfiguration {
   readonly #target: TargetSession;
   readonly #state: BranchState;
   readonly #scope: Scope;
+  /** The tables to copy again although they have not changed. */
+  readonly #retried = new Set<string>();
   #relations: readonly Relation[] | undefined;
   /** The last check that found no change. */
   #checked: { readonly visibility: string; readonly copied: unknown } | undefined;
@@ -63,6 +67,16 @@ export class ExtensionConfiguration {
   /** The source's tables that are copied. */
   get tableOids(): number[] {
     return this.#relations?.flatMap(({ oid, isSequence }) => (isSequence ? [] : oid)) ?? [];
+  }
+
+  get hasRetries(): boolean {
+    return this.#retried.size > 0;
+  }
+
+  /** Makes the next synchronization copy the tables whose rows the target has rejected. */
+  retryRejected(): void {
+    for (const [name, { isRejected }] of Object.entries(this.#state.summary.configuration ?? {}))
+      if (isRejected) this.#retried.add(name);
   }
 
   /** Returns true if a synchronization is needed. The source's schema and roles must be unchanged. */
@@ -93,7 +107,8 @@ export class ExtensionConfiguration {
     const versions = await readVersions(client, relations);
     for (const [i, relation] of relations.entries()) {
       const { name, columns, condition, isSequence } = relation;
-      if (isSequence || (!isWhole && this.#state.summary.configuration?.[name]?.version === versions[i])) continue;
+      const isCurrent = this.#state.summary.configuration?.[name]?.version === versions[i] && !this.#retried.has(name);
+      if (isSequence || (!isWhole && isCurrent)) continue;
       const lines = copyLines(client, `SELECT ${columns} FROM ONLY ${name} ${condition}`);
       const fail = (error: unknown): Promise<never> => Promise.reject(sourceError(error, client));
       rows.set(relation, await Array.fromAsync(lines).catch(fail));
@@ -118,12 +133,14 @@ export class ExtensionConfiguration {
     for (const [i, relation] of relations.entries()) {
       const { name } = relation;
       const condition = conditions.get(name);
-      let notes = before?.[name]?.notes ?? [];
+      let outcome: Outcome = before?.[name] ?? { notes: [] };
       if (condition === undefined)
-        notes = [`${name} is not copied, because Strata's version of its extension lacks it`];
-      else if (rows.has(relation)) notes = await this.#replace(relation, condition, copy);
-      configuration[name] = { version: versions[i]!, notes };
+        outcome = { notes: [`${name} is not copied, because Strata's version of its extension lacks it`] };
+      else if (rows.has(relation)) outcome = await this.#replace(relation, condition, copy);
+      configuration[name] = { ...outcome, version: versions[i]! };
+      if (rows.has(relation)) this.#retried.delete(name);
     }
+    for (const name of this.#retried) if (!configuration[name]?.isRejected) this.#retried.delete(name);
     this.#state.summarize({ configuration });
     this.#relations = undefined;
     const notes = Object.values(configuration).flatMap((each) => each.notes);
@@ -169,11 +186,11 @@ export class ExtensionConfiguration {
       const renamedRoles = new Map(roles.map(({ oid, name: role }) => [role, names[oid] ?? role]));
       const notes = name === JOBS_TABLE ? await adaptJobs(client, { database, renamedRoles, runsOrphans: false }) : [];
       await client.query('RELEASE configuration');
-      return notes;
+      return { notes };
     } catch (error) {
       if (!isRejection(error)) throw error;
       await client.query('ROLLBACK TO configuration; RELEASE configuration');
-      return [`could not copy the rows of ${name}: ${error.message}`];
+      return { notes: [`could not copy the rows of ${name}: ${error.message}`], isRejected: true };
     }
   }
 }
