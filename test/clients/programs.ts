@@ -32,11 +32,11 @@ export const noDebianCron =
   !existsSync('/usr/share/postgresql/15/extension/pg_cron.control') &&
   'there is no pg_cron: apt install postgresql-15-cron';
 
-/** Returns the reason to skip a test that needs Debian's packages of these extensions, or false. */
-export function noDebianExtensions(...names: string[]): string | false {
-  const missing = names.find((name) => !existsSync(`/usr/share/postgresql/15/extension/${name}.control`));
-  return missing !== undefined && `there is no ${missing}: apt install postgresql-15-${missing.replace(/^pg_/, '')}`;
-}
+const missingExtension = ['pg_cron', 'pg_partman', 'pgaudit', 'pg_repack', 'hypopg', 'pgtap', 'postgis'].find(
+  (name) => !existsSync(`/usr/share/postgresql/15/extension/${name}.control`),
+);
+export const noDebianExtensions =
+  missingExtension !== undefined && `there is no ${missingExtension}: .ci/install lists Debian's packages`;
 
 /** conda-forge's Postgres build. */
 export const CONDA_BIN_DIR = '/opt/postgres-18/bin';

@@ -4,7 +4,7 @@ import { after, before, describe, test } from 'node:test';
 import { DEBIAN_BIN_DIR, noDebianExtensions } from '../../clients/programs.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-const skip = noDebianExtensions('pgaudit', 'pg_partman', 'pg_repack', 'pg_cron');
+const skip = noDebianExtensions;
 
 describe("an owner uses the distribution's extensions", { skip }, () => {
   let platform: TestPlatform;

@@ -215,7 +215,7 @@ class Move {
 }
 
 suite('extensions move with their database', { concurrency: true }, () => {
-  suite("Debian's packages", { skip: noDebianExtensions(...NAMES), concurrency: false }, () => {
+  suite("Debian's packages", { skip: noDebianExtensions, concurrency: false }, () => {
     const move = new Move(DEBIAN);
     const sql = (text: string, uri: string) => move.platform.psql(text, uri);
     const untilRuns = (count: number, uri: string) =>
