@@ -73,4 +73,9 @@ describe('the compute_nodes view lists the computes of the current project', () 
     assert.match(stdout, /CREATE|dump/);
     assert.doesNotMatch(stdout, /neon_local_pg/);
   });
+
+  test("an owner cannot grant privileges on the platform's own objects", async () => {
+    await platform.psql('GRANT CREATE ON SCHEMA neon_local_pg TO PUBLIC');
+    assert.equal(await platform.psql(`SELECT has_schema_privilege('neon_local_pg', 'CREATE')`), 'f');
+  });
 });

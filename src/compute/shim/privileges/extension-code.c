@@ -78,6 +78,13 @@ static bool is_raised(void)
 	return superuser() && ((security & SECURITY_RESTRICTED_OPERATION) != 0 || !superuser_arg(GetOuterUserId()));
 }
 
+/* Returns the function's extension, or 0. The platform adds its own functions to plpgsql, to keep them out of dumps. */
+static Oid extension_of(Oid function)
+{
+	Oid extension = getExtensionOfObject(ProcedureRelationId, function);
+	return extension == 0 || extension == get_extension_oid("plpgsql", true) ? 0 : extension;
+}
+
 /* Returns the role that must run the function instead of the current superuser, or 0. */
 static Oid lower_role_for(Oid function, bool *is_definer)
 {
@@ -92,7 +99,7 @@ static Oid lower_role_for(Oid function, bool *is_definer)
 	/* A script needs its privileges, and extension-script.c guards it. */
 	if (creating_extension)
 		return 0;
-	Oid extension = getExtensionOfObject(ProcedureRelationId, function);
+	Oid extension = extension_of(function);
 	if (extension == 0) {
 		platform_functions[function % KNOWN_COUNT] = function;
 		return 0;
@@ -112,8 +119,7 @@ static bool needs_call(Oid function)
 	 * From Postgres 18 on, an AFTER trigger runs as the role that caused its event. One lookup of its function can
 	 * serve both a user's event and that of a foreign key action.
 	 */
-	if (server_major() >= 18 && get_func_rettype(function) == TRIGGEROID &&
-	    getExtensionOfObject(ProcedureRelationId, function) != 0)
+	if (server_major() >= 18 && get_func_rettype(function) == TRIGGEROID && extension_of(function) != 0)
 		return true;
 	bool is_definer;
 	return is_user_code_in_script(function) || (is_raised() && lower_role_for(function, &is_definer) != 0);

@@ -108,11 +108,15 @@ static const struct kind {
 	 "has_foreign_data_wrapper_privilege(oid, 'USAGE')"},
 };
 
-/* Selects two lists of qualified names: the objects for the superuser's statement, and the others. */
+/*
+ * Selects two lists of qualified names: the objects for the superuser's statement, and the others. The members of
+ * plpgsql are the platform's own objects, on which owners can grant nothing.
+ */
 static const char split_objects[] =
 	"SELECT string_agg(name, ',') FILTER (WHERE is_raised), string_agg(name, ',') FILTER (WHERE NOT is_raised)"
 	" FROM (SELECT (pg_identify_object(tableoid, oid, 0)).identity, %s IN (SELECT oid FROM pg_roles WHERE rolsuper)"
-	"  AND EXISTS (SELECT FROM pg_depend WHERE classid = t.tableoid AND objid = t.oid AND deptype = 'e') AND (%s)"
+	"  AND EXISTS (SELECT FROM pg_depend WHERE classid = t.tableoid AND objid = t.oid AND deptype = 'e'"
+	"   AND refobjid NOT IN (SELECT oid FROM pg_extension WHERE extname = 'plpgsql')) AND (%s)"
 	"  FROM %s t WHERE %s = ANY ('{0%s}')) AS objects (name, is_raised)";
 // clang-format on
 
