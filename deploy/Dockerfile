@@ -14,6 +14,11 @@ RUN apt-get update && apt-get install -y --no-install-recommends tini libstdc++6
  && useradd --non-unique --uid 1000 --user-group --home-dir /tmp strata \
  && install -d -o 1000 -g 1000 /data
 
+# Most production databases use en_US.UTF-8. Only the compiled locale reaches the final image.
+FROM base AS locales
+RUN apt-get update && apt-get install -y --no-install-recommends locales \
+ && localedef --no-archive -i en_US -f UTF-8 /usr/lib/locale/en_US.utf8
+
 # Built on the same base, because Strata loads only native libraries that were compiled for its glibc.
 FROM base AS tools
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates gcc libc6-dev
@@ -62,6 +67,7 @@ RUN --mount=type=cache,target=/var/cache/strata export NODE_COMPILE_CACHE=/var/c
 
 # The layers are ordered by how often they change. A change in src/ replaces only the last one.
 FROM base
+COPY --from=locales /usr/lib/locale/en_US.utf8 /usr/lib/locale/en_US.utf8
 COPY --from=postgres /opt/postgres /opt/postgres
 # "strata import" looks for the pg_dump of each major in /usr/lib/postgresql.
 RUN newest=$(ls -d /opt/postgres/[0-9]* | tail -n 1) \

@@ -33,7 +33,7 @@ const GLIBC_VERSION = '2.28';
  * them. An old `sqlite` package would also overwrite the library of `libsqlite`.
  */
 const UNUSED_BY_POSTGIS = /^(postgresql|sqlite|tzcode|tzdata|poppler-data|fonts?-.*|.*-(devel|tools))$/;
-const RECIPES: Readonly<Record<PackageName, Recipe>> = {
+const RECIPES: Readonly<Record<Exclude<PackageName, 'postgres'>, Recipe>> = {
   vector: { main: 'pgvector', keeps: (name) => name === 'pgvector' },
   postgis: { main: 'postgis', keeps: (name) => !UNUSED_BY_POSTGIS.test(name) },
   pg_upgrade: { main: 'postgresql', keeps: () => true },

@@ -1,5 +1,11 @@
 /** SQL administration of the computes of this host. */
-import type { ClusterInventory, ComputeAdmin, IcuCollations, UpgradeInventory } from '../api/agent.ts';
+import type {
+  BuildDifferences,
+  ClusterInventory,
+  ComputeAdmin,
+  IcuCollations,
+  UpgradeInventory,
+} from '../api/agent.ts';
 import type { CatalogChange, CatalogSpec, ClusterCatalog, DescribedTable } from '../api/control.ts';
 import type { SummarizeCopy } from '../api/follow/follower.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
@@ -7,6 +13,7 @@ import type { Extension } from '../api/settings/extensions.ts';
 import type { PreloadLibrary } from '../api/settings/preload-libraries.ts';
 import type { ImportedGrant } from '../api/v2/imports.ts';
 import type { RehearsedScript, ScriptJob, ScriptJournal, ScriptOutcome } from '../api/scripts/script-runner.ts';
+import type { PgBuild, PgBuildName } from '../api/settings/pg-builds.ts';
 import type { Recording } from '../api/v2/rehearsal/recordings.ts';
 import type { RoleLogin } from '../api/wake.ts';
 import { isLibrarySetting } from '../api/settings/library-settings.ts';
@@ -16,11 +23,13 @@ import { withAdminSession } from '../compute/admin/admin-sessions.ts';
 import { extensionsOf } from '../compute/admin/extensions.ts';
 import type { ComputeEnvironment } from '../compute/compute-options.ts';
 import { readIcuCollations } from '../compute/process/icu-collations.ts';
-import type { Installations, UnixUser } from '../compute/process/installation.ts';
+import type { UnixUser } from '../compute/process/installation.ts';
 import { allowedLibraryFiles, preloadLibrariesOf } from '../compute/admin/preload-libraries.ts';
 import { analyzeMissing, finishUpgrade, readUpgradeInventory } from '../compute/admin/major-upgrade.ts';
+import type { Installations } from '../compute/process/installations.ts';
 import { summarizeTables } from '../follow/physical/table-summaries.ts';
 import { toPgVersion } from '../postgres/version.ts';
+import { findBuildObstacles, rebuildIndexes } from './build-change.ts';
 import { readInventory } from './cluster-inventory.ts';
 import type { LocalComputes } from './computes.ts';
 import { readSchema } from './database-schema.ts';
@@ -38,7 +47,7 @@ export class LocalComputeAdmin implements ComputeAdmin {
   readonly #user: UnixUser | undefined;
   readonly #runDir: string;
   readonly #confinement: ComputeEnvironment['confinement'];
-  readonly #icuCollations = new Map<number, Promise<IcuCollations>>();
+  readonly #icuCollations = new Map<string, Promise<IcuCollations>>();
 
   constructor(
     computes: RunningComputes,
@@ -80,6 +89,18 @@ export class LocalComputeAdmin implements ComputeAdmin {
   ): Promise<void> {
     const { adminAddress, spec } = this.#computes.requireWriter(endpointId);
     await finishUpgrade(adminAddress, fromPgVersion, toPgVersion(spec.pgVersion), extensions);
+  }
+
+  async builds(pgVersion: number | null, ownDirs: readonly string[]): Promise<readonly PgBuild[]> {
+    return this.#installations.builds(pgVersion, ownDirs);
+  }
+
+  async buildObstacles(endpointId: string, differences: BuildDifferences): Promise<readonly string[]> {
+    return findBuildObstacles(this.#computes.requireWriter(endpointId).adminAddress, differences);
+  }
+
+  async rebuildIndexes(endpointId: string, differences: BuildDifferences): Promise<readonly string[]> {
+    return rebuildIndexes(this.#computes.requireWriter(endpointId).adminAddress, differences);
   }
 
   async analyzeMissing(endpointId: string): Promise<readonly string[]> {
@@ -140,8 +161,8 @@ export class LocalComputeAdmin implements ComputeAdmin {
     await endScriptSession(this.#computes.requireWriter(endpointId).adminAddress, jobId);
   }
 
-  async checkSettings(pgVersion: number, settings: PgSettings): Promise<void> {
-    const installation = await this.#installations.of(pgVersion);
+  async checkSettings(pgVersion: number, settings: PgSettings, pgBuild?: PgBuildName): Promise<void> {
+    const installation = await this.#installations.of(pgVersion, pgBuild);
     await checkSettings(installation, settings);
     const ofLibraries = Object.entries(settings).filter(([name]) => isLibrarySetting(name));
     if (ofLibraries.length === 0) return;
@@ -156,21 +177,22 @@ export class LocalComputeAdmin implements ComputeAdmin {
     this.#computes.allowExtensions(names);
   }
 
-  async extensions(pgVersion: number): Promise<readonly Extension[]> {
-    return extensionsOf(await this.#installations.of(pgVersion), this.#computes.allowedExtensions);
+  async extensions(pgVersion: number, pgBuild?: PgBuildName): Promise<readonly Extension[]> {
+    return extensionsOf(await this.#installations.of(pgVersion, pgBuild), this.#computes.allowedExtensions);
   }
 
-  async icuCollations(pgVersion: number): Promise<IcuCollations> {
-    const installation = await this.#installations.of(pgVersion);
+  async icuCollations(pgVersion: number, pgBuild?: PgBuildName): Promise<IcuCollations> {
+    const installation = await this.#installations.of(pgVersion, pgBuild);
     const launcher = await this.#confinement.launcherFor(installation.binDir);
     const reading =
-      this.#icuCollations.get(pgVersion) ?? readIcuCollations(installation, this.#user, this.#runDir, launcher);
-    this.#icuCollations.set(pgVersion, reading);
-    reading.catch(() => this.#icuCollations.delete(pgVersion));
+      this.#icuCollations.get(installation.binDir) ??
+      readIcuCollations(installation, this.#user, this.#runDir, launcher);
+    this.#icuCollations.set(installation.binDir, reading);
+    reading.catch(() => this.#icuCollations.delete(installation.binDir));
     return reading;
   }
 
-  async preloadLibraries(pgVersion: number): Promise<readonly PreloadLibrary[]> {
-    return preloadLibrariesOf(await this.#installations.of(pgVersion), this.#computes.allowedExtensions);
+  async preloadLibraries(pgVersion: number, pgBuild?: PgBuildName): Promise<readonly PreloadLibrary[]> {
+    return preloadLibrariesOf(await this.#installations.of(pgVersion, pgBuild), this.#computes.allowedExtensions);
   }
 }

@@ -32,13 +32,15 @@ import { readDueJobs } from './due-jobs.ts';
 import type { ComputeEnvironment, ComputeOptions } from '../compute/compute-options.ts';
 import { Bases } from '../compute/pgdata/bases.ts';
 import type { OwnWal } from '../compute/wal/own-wal.ts';
-import { type Installations, makeDirectoryFor } from '../compute/process/installation.ts';
+import { makeDirectoryFor } from '../compute/process/installation.ts';
 import { setWriteLimits } from '../compute/process/write-limit.ts';
 import { Questions } from '../compute/admin/platform-requests.ts';
 import { Replica } from '../compute/replica.ts';
 import type { Certificate } from '../base/trust/certificate.ts';
 import { removeEarlierKeys } from '../compute/pgdata/data-directory.ts';
 import { certificateOfCompute } from '../compute/placeholder-certificate.ts';
+import type { Installations } from '../compute/process/installations.ts';
+import { provideLocale } from '../compute/process/provided-locale.ts';
 import { baseGroupOf } from '../compute/sharing.ts';
 import { sealWal } from '../compute/wal/seal.ts';
 import type { TimelineCredentials } from '../compute/timeline-credentials.ts';
@@ -237,6 +239,7 @@ export class LocalComputes implements ComputeLifecycle {
   ): Promise<StartedCompute> {
     const { directory, environment, installations, ownWal, groups, log } = this.#options;
     const { spec } = tuning;
+    await provideLocale((text) => log.warn(text));
     if (spec.readOnly === undefined) await ownWal.flushFinalWal(spec.timelineId);
     const cacheDir = join(directory.computesDir, spec.endpointId);
     const socketDir = join(directory.runDir, spec.endpointId);
@@ -268,7 +271,7 @@ export class LocalComputes implements ComputeLifecycle {
         ...own,
         bases: this.bases,
         pageserver: environment.pageserver.withToken(own.access.read),
-        installation: await installations.of(spec.pgVersion),
+        installation: await installations.of(spec.pgVersion, spec.pgBuild),
       },
       signal: this.#closing.signal,
       log: log.child({ endpoint: spec.endpointId }),

@@ -5,6 +5,7 @@ import { addressesOf } from '../api/safekeeper-set.ts';
 import type { ComputeSizes } from '../api/settings/compute-sizes.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
 import { Cgroups } from '../compute/cgroups/cgroups.ts';
+import type { Installations } from '../compute/process/installations.ts';
 import { OwnWal } from '../compute/wal/own-wal.ts';
 import { LocalComputeAdmin } from './compute-admin.ts';
 import { LocalComputeFiles } from './compute-files.ts';
@@ -28,6 +29,7 @@ export interface LocalAgent extends Agent {
   readonly computes: LocalComputes;
   readonly computeFiles: LocalComputeFiles;
   readonly sizes: ComputeSizes;
+  readonly installations: Pick<Installations, 'runnable'>;
 }
 
 /**
@@ -76,6 +78,7 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
     merger: new LocalComputeMerger(computes, workers),
     masker,
     logicalFollower,
+    installations: { runnable: () => installations.runnable() },
     sizes: new LocalComputeSizes(computes.all, groups, directory.logsDir),
   };
 }

@@ -39,6 +39,7 @@ import type {
 import type { ComputeShards } from './shards/service.ts';
 import type { DatabaseObjects } from './v2/diffs.ts';
 import type { ScriptRunner } from './scripts/script-runner.ts';
+import type { PgBuild, PgBuildName } from './settings/pg-builds.ts';
 import type { Recording } from './v2/rehearsal/recordings.ts';
 import type { RoleLogin, RunningCompute } from './wake.ts';
 
@@ -206,15 +207,33 @@ export interface ComputeAdmin extends ScriptRunner {
   /** Ends the users' sessions and the recording, and returns its report. */
   finishRecording(endpointId: string): Promise<Recording>;
   /** Throws `bad-request` with Postgres' own message if this version rejects one of the settings. */
-  checkSettings(pgVersion: number, settings: PgSettings): Promise<void>;
+  checkSettings(pgVersion: number, settings: PgSettings, pgBuild?: PgBuildName): Promise<void>;
   /** Replaces the platform's stored list of allowed extensions, also in running computes. */
   allowExtensions(names: readonly string[]): Promise<void>;
   /** Lists the extensions available for this Postgres version. */
-  extensions(pgVersion: number): Promise<readonly Extension[]>;
+  extensions(pgVersion: number, pgBuild?: PgBuildName): Promise<readonly Extension[]>;
   /** Needs cluster version 10. The first call for a Postgres version takes about a second. */
-  icuCollations(pgVersion: number): Promise<IcuCollations>;
+  icuCollations(pgVersion: number, pgBuild?: PgBuildName): Promise<IcuCollations>;
   /** Lists the libraries that computes of this Postgres version can preload. */
-  preloadLibraries(pgVersion: number): Promise<readonly PreloadLibrary[]>;
+  preloadLibraries(pgVersion: number, pgBuild?: PgBuildName): Promise<readonly PreloadLibrary[]>;
+  /**
+   * Lists the Postgres builds of one major or, for null, of all. `ownDirs` are further bin directories to look in. This
+   * and the next two methods need cluster version 17.
+   */
+  builds(pgVersion: number | null, ownDirs: readonly string[]): Promise<readonly PgBuild[]>;
+  /** Returns what the data of a running primary needs, but its build lacks. */
+  buildObstacles(endpointId: string, differences: BuildDifferences): Promise<readonly string[]>;
+  /** Rebuilds the indexes that another build has written and that a primary's build would misread. Returns notes. */
+  rebuildIndexes(endpointId: string, differences: BuildDifferences): Promise<readonly string[]>;
+}
+
+/** How the build that runs a cluster differs from the build that wrote it. */
+export interface BuildDifferences {
+  readonly lacksIcu: boolean;
+  readonly losesLz4: boolean;
+  readonly changesIcu: boolean;
+  /** True if only the earlier build deduplicates B-tree indexes on bpchar. */
+  readonly changesBpchar: boolean;
 }
 
 /** The version of each predefined ICU collation of a Postgres build, by its name. Empty for a build without ICU. */

@@ -32,6 +32,7 @@ import type { UploadDelay } from './settings/upload-delay.ts';
 import type { ShardSpec } from './shards/layout.ts';
 import type { RunningCompute } from './wake.ts';
 import type { TimelineTokens } from '../base/trust/credentials.ts';
+import type { PgBuildName } from './settings/pg-builds.ts';
 import type { TimelineUpgrades } from './upgrade/timelines.ts';
 
 /** A point in history: the state of a timeline with every record that ends at or before `lsn`. */
@@ -124,7 +125,7 @@ export interface Storage {
    * Returns the template from which new projects of this Postgres version branch. The first call creates it, which is
    * slow.
    */
-  ensureTemplate(pgVersion: number): Promise<BranchPoint>;
+  ensureTemplate(pgVersion: number, pgBuild: PgBuildName): Promise<BranchPoint>;
   /**
    * Creates a branch's timeline, which is durable when this resolves. Idempotent: succeeds if the timeline exists with
    * the same ancestor.
@@ -329,6 +330,8 @@ export interface ComputeSpec {
   /** The pageserver and the safekeeper group that store the project. Present only in a multi-host cluster. */
   readonly route?: StorageRoute;
   readonly pgVersion: number;
+  /** Absent for the host's fallback build. */
+  readonly pgBuild?: string;
   /** The names of the libraries to preload. Those that the build lacks are skipped. */
   readonly preloadLibraries?: readonly string[];
   /**
@@ -674,8 +677,10 @@ export interface PlatformFile {
    * api/settings/backpressure-limits.ts applies.
    */
   readonly walLimitBytes?: number;
-  /** The Postgres binaries that computes are started from, one for each major. */
+  /** The Postgres binaries that computes are started from, if a branch records no build: one for each major. */
   readonly installations: readonly {
+    /** Absent if an earlier release wrote this platform.json. */
+    readonly build?: string;
     readonly binDir: string;
     readonly pgVersion: number;
     readonly fullVersion: string;

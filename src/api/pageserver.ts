@@ -58,6 +58,8 @@ export interface ImportableCluster {
   readonly pgVersion: number;
   readonly systemId: string;
   readonly relationBytes: number;
+  /** True if its configuration compresses values with LZ4. Absent from pageservers of earlier releases. */
+  readonly usesLz4?: boolean;
   /** Notes for the user about what will differ after the import. */
   readonly notes: readonly string[];
 }

@@ -101,6 +101,8 @@ const COMMAND_GROUPS: Readonly<Record<string, Loaders>> = {
     endpoints: async ({ context }) => (await import('./projects/endpoints.ts')).endpointsCommand(context),
     databases: async ({ context }) => (await import('./projects/databases.ts')).databasesCommand(context),
     roles: async ({ context }) => (await import('./projects/roles.ts')).rolesCommand(context),
+    builds: async ({ context, options }) =>
+      (await import('./branches/builds.ts')).buildsCommand(context, options.packages),
     extensions: async ({ context, options }) =>
       (await import('./projects/extensions.ts')).extensionsCommand(context, options.packages),
   },

@@ -67,6 +67,7 @@ import type { BranchRow, EndpointRow, RoleRow, Metadata } from './metadata/metad
 import { Upgrades } from './upgrade/upgrades.ts';
 import { importAuditFile } from './audit/audit-file.ts';
 import { auditAutomaticChange, projectRemoval } from './audit/automatic-changes.ts';
+import { recordBuilds } from './core/pg-builds.ts';
 
 export interface ControlOptions {
   /** The metadata database. Closing the control plane does not close it. */
@@ -168,6 +169,9 @@ export class Control implements WakeService {
       'following of sources': () => this.follows.reconciler.reconcile(),
       'refreshes of masked branches': () => this.masks.look(),
       'alignment of recovered shards': () => this.#recoveredShards.retry(),
+      'recording of builds': () => {
+        if (context.config.hasStandbys) context.operations.inBackground('recording of builds', recordBuilds(context));
+      },
       'removal of unused shards': () => this.shards.sweep(),
     });
     this.#reclaimer = new SpaceReclaimer(context, this.branches);
@@ -198,6 +202,7 @@ export class Control implements WakeService {
     await this.context.computeAdmin.allowExtensions(new Settings(metadata).allowedExtensions);
     ownership?.whileReplaced(() => this.#stopWork());
     if (ownership?.replaced !== undefined) return;
+    if (!this.context.config.hasStandbys) await recordBuilds(this.context);
     await recoverJobs(this);
     await this.#recoveredShards.align();
     // Resend each project's retention period, because a crash may have prevented storage from receiving a change. This

@@ -24,6 +24,7 @@ import { readResources, resourceMetrics } from './admission/resource-report.ts';
 import { BranchRecycler, type RecyclerParts } from './branches/branch-recycler.ts';
 import { Control } from './control.ts';
 import type { ControlConfig } from './core/context.ts';
+import { otherBuildNotes } from './core/pg-builds.ts';
 import type { StoreOwnership } from './core/store-ownership.ts';
 import { followMetrics } from './follow/follow-status.ts';
 import { Gateways, type GatewaysOptions } from './gateways/gateways.ts';
@@ -138,6 +139,7 @@ export class ControlRole {
   async recover(progress: (text: string) => void): Promise<WakeService> {
     const control = this.#control;
     await control.recover();
+    for (const note of otherBuildNotes(control.context)) progress(note);
     if (control.projects.count() === 0) {
       progress('creating the first project');
       await control.projects.create({ name: FIRST_PROJECT_NAME });

@@ -142,7 +142,15 @@ test('metadata watchers are notified after a commit, and only if rows changed', 
   assert.equal(toldCount, 2);
   assert.deepEqual(changes, [{ table: 'settings', id: undefined }]);
   metadata.transaction(() => {
-    const project = { id: 'a', tenant_id: 'b', name: 'c', pg_version: 17, settings: '{}', store_passwords: 1 };
+    const project = {
+      id: 'a',
+      tenant_id: 'b',
+      name: 'c',
+      pg_version: 17,
+      pg_build: null,
+      settings: '{}',
+      store_passwords: 1,
+    };
     const times = { created_at: 1, updated_at: 1, deleted_at: null, recoverable_until: null };
     const numbers = {
       history_retention_seconds: 1,

@@ -27,8 +27,10 @@ import { changeCount, oneSafekeeperCheck } from './safekeepers.ts';
 import { StorageAdmin, type StorageAdminOptions } from '../orchestration/storage/storage.ts';
 import { backpressureLimits } from '../api/settings/backpressure-limits.ts';
 import { oneGroup } from '../api/safekeeper-set.ts';
+import type { PgBuildName } from '../api/settings/pg-builds.ts';
 import type { StartOptions } from '../api/start-options.ts';
 import { extensionBuilds } from '../compute/packages/catalog.ts';
+import { provideLocale } from '../compute/process/provided-locale.ts';
 import type { ShimLibrary } from '../compute/shim/library.ts';
 import { TimelineCredentials } from '../compute/timeline-credentials.ts';
 import { Settings } from '../control/metadata/settings.ts';
@@ -48,7 +50,7 @@ import { prepareMetadataUpload } from './metadata-upload.ts';
 import { readPlatformMetrics } from './metrics.ts';
 import { chooseObjectStore } from '../orchestration/storage/object-store.ts';
 import { watchOwnership } from '../orchestration/storage/ownership-watch.ts';
-import { importTemplate, provideTemplate } from '../orchestration/storage/template.ts';
+import { importTemplate, provideTemplate, templateTimelineId } from '../orchestration/storage/template.ts';
 import { explainDiskFull } from '../orchestration/host/platform-directory.ts';
 import { forwardSql } from './host/sql-forwarding.ts';
 import { isInPostgres, openMetadata } from '../orchestration/host/metadata-location.ts';
@@ -258,10 +260,11 @@ function createStorage(
 ): StorageAdmin {
   const { directory, installations, user, sharedMemoryDir, secrets, progress, log } = host;
   const { pageserver, safekeepers, token } = services;
-  const createTemplate = async (pgVersion: number): Promise<void> => {
+  const createTemplate = async (pgVersion: number, pgBuild: PgBuildName): Promise<void> => {
     progress(`initialising Postgres ${pgVersion} (first use only)`);
-    const installation = await installations.of(pgVersion);
-    await importTemplate(pageserver, {
+    const installation = await installations.of(pgVersion, pgBuild);
+    await provideLocale(progress);
+    const template = {
       installation,
       launcher: await host.confinement.launcherFor(installation.binDir),
       user,
@@ -269,7 +272,8 @@ function createStorage(
       env: { LD_PRELOAD: await shim.file(), STRATA_PARENT_DEATH: '1' },
       sharedMemoryDir,
       adminPassword: secrets.adminPassword,
-    });
+    };
+    await importTemplate(pageserver, template, templateTimelineId(pgVersion, pgBuild));
   };
   return new StorageAdmin({
     pageserver,
@@ -277,7 +281,8 @@ function createStorage(
     token,
     dataDirectory: directory.path,
     reserve: host.disk.reserve,
-    provideTemplate: (pgVersion) => provideTemplate(pageserver, pgVersion, () => createTemplate(pgVersion)),
+    provideTemplate: (...build) =>
+      provideTemplate(pageserver, templateTimelineId(...build), () => createTemplate(...build)),
     rebuiltLogs: () => readRebuiltLogs(directory.path),
     commitLsnOf,
     upgrades,
@@ -351,6 +356,7 @@ function controlConfig(
       pooledPort: host.pooledPort,
       domain: options.domain ?? LOCAL_DOMAIN,
       defaultPgVersion: host.defaultPgVersion,
+      requestedPgBuild: host.installations.requested(host.defaultPgVersion),
       availablePgVersions: host.installations.pgVersions(),
       extensionBuilds: extensionBuilds(),
       suspendTimeoutSeconds: options.suspendTimeoutSeconds,

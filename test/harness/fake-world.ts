@@ -471,6 +471,18 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
     return `-- ${database}\n${this.schemas.get(timelineId) ?? ''}`;
   }
 
+  async builds(): Promise<never[]> {
+    return [];
+  }
+
+  async buildObstacles(): Promise<string[]> {
+    return [];
+  }
+
+  async rebuildIndexes(): Promise<string[]> {
+    return [];
+  }
+
   async icuCollations(): Promise<Record<string, string>> {
     return {};
   }

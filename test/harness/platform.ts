@@ -32,6 +32,7 @@ import type { UnixUser } from '../../src/compute/process/installation.ts';
 import { copyIn } from '../clients/copy-in.ts';
 import { fillTables, type LoadOptions, type LoadReport, runLoad } from '../clients/pgbench.ts';
 import { DEBIAN_BIN_DIR } from '../clients/programs.ts';
+import { PINNED_HOST } from '../pinned-host.ts';
 import { type CommandResult, executable, runCommand } from './cli.ts';
 import { cachePath } from './run-cache.ts';
 
@@ -164,7 +165,14 @@ export class TestPlatform {
       stdio: ['ignore', 'pipe', 'pipe'],
       // Use a private XDG_STATE_HOME, where the platform registers itself, so that the developer's own commands do not
       // find it.
-      env: { ...process.env, XDG_STATE_HOME: join(this.dataDir, 'state'), ...asUser, ...this.#env, ...env },
+      env: {
+        ...PINNED_HOST,
+        ...process.env,
+        XDG_STATE_HOME: join(this.dataDir, 'state'),
+        ...asUser,
+        ...this.#env,
+        ...env,
+      },
       ...(this.#user && { uid: this.#user.uid, gid: this.#user.gid }),
     });
     this.#child = child;

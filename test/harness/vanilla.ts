@@ -56,7 +56,13 @@ export class VanillaPostgres implements AsyncDisposable {
     // branch.
     const found: PostgresInstallation =
       pgBinDir !== undefined && version < Math.min(...PG_VERSIONS)
-        ? { binDir: pgBinDir, pgVersion: version as PgVersion, fullVersion: String(version), tlsClients: 'none' }
+        ? {
+            build: pgBinDir,
+            binDir: pgBinDir,
+            pgVersion: version as PgVersion,
+            fullVersion: String(version),
+            tlsClients: 'none',
+          }
         : findInstallation({ pgVersion: version, ...(pgBinDir === undefined ? {} : { pgBinDir }) });
     const staging = join(tmpdir(), `strata-vanilla-binaries-${process.geteuid?.()}`);
     this.installation = reachableInstallation(found, this.#user, staging);

@@ -105,7 +105,15 @@ export class World {
   addProject(): string {
     const id = `tenant-${this.tenantIds.length}`;
     this.#metadata.insert('projects', {
-      ...{ id, tenant_id: id, name: id, pg_version: 17, settings: '{}', default_endpoint_settings: '{}' },
+      ...{
+        id,
+        tenant_id: id,
+        name: id,
+        pg_version: 17,
+        pg_build: null,
+        settings: '{}',
+        default_endpoint_settings: '{}',
+      },
       ...{ store_passwords: 0, history_retention_seconds: 0, created_at: 0, updated_at: 0 },
       ...{ deleted_at: null, recoverable_until: null, is_incomplete: 0, ids_taken: 0 },
       restricted_branching: 'maintainers',

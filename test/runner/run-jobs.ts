@@ -12,6 +12,7 @@ import { provideInstallation } from '../../src/compute/process/installation.ts';
 import { SHIM_SOURCES } from '../../src/compute/shim/build.ts';
 import { PG_VERSIONS } from '../../src/postgres/version.ts';
 import { NATIVE_LIBRARIES } from '../../tools/native-libraries.ts';
+import { PINNED_HOST } from '../pinned-host.ts';
 import { writeBatches } from './batch.ts';
 import { readDurations } from './durations.ts';
 import type { Job } from './plan.ts';
@@ -57,7 +58,7 @@ export async function runJobs(jobs: readonly Job[], options: RunOptions): Promis
   const unitFiles = unit.map(({ file }) => file);
   const batches = writeBatches(unitFiles, scratch);
   const report = new Report(jobs.length - unit.length + batches.length, options.isVerbose);
-  const env = { STRATA_TEST_SEED: '1', ...process.env, ...options.env };
+  const env = { STRATA_TEST_SEED: '1', ...PINNED_HOST, ...process.env, ...options.env };
 
   if (files.length > 0) {
     const sanitizers = options.isSanitized ? new Sanitizers(scratch) : undefined;

@@ -1,10 +1,14 @@
 /** Major upgrades of timelines with pg_upgrade, as the control plane sees them. */
 import type { Lsn } from '../../postgres/lsn.ts';
+import type { PgBuildName } from '../settings/pg-builds.ts';
 
 export interface UpgradeRequest {
   readonly signal?: AbortSignal;
   /** The Postgres major version to upgrade to. */
   readonly pgVersion: number;
+  /** The builds of the two sides. A missing one is the host's fallback. */
+  readonly fromBuild?: PgBuildName;
+  readonly toBuild?: PgBuildName;
   /**
    * The timeline to upgrade, and the LSN at which the upgraded timeline branches from it. `lsn` is the end of a WAL
    * record. As in any branch, transactions that are open at that LSN count as aborted.

@@ -9,6 +9,7 @@ import { typed, described, enumOf, formerNameOf, list, map, nullable, object, re
 import { operations } from './operations.ts';
 import {
   annotations,
+  buildName,
   deleteQuery,
   digits,
   displayName,
@@ -42,6 +43,8 @@ export const branch = record(
     init_source: enumOf('parent-data', 'schema-only', 'masked', 'anonymized'),
   },
   {
+    /** The Postgres build. Not in Neon's API. */
+    pg_build: text,
     /** Present and true if only maintainers may read or change the branch's data. Not in Neon's API. */
     restricted: flag,
     /** The branch whose schema a schema-only branch has copied. Not in Neon's API. */
@@ -100,7 +103,8 @@ const branchList = record(
 );
 export type BranchList = Static<typeof branchList>;
 
-const upgradeMethod = enumOf('pg_upgrade', 'dump');
+/** `reindex` changes only the build. */
+const upgradeMethod = enumOf('pg_upgrade', 'dump', 'reindex');
 export type UpgradeMethod = Static<typeof upgradeMethod>;
 
 const upgrade = record({
@@ -223,7 +227,7 @@ const restoreRequest = object(
 export type RestoreOptions = Static<typeof restoreRequest>;
 
 const upgradeRequest = object(
-  { pg_version: integer, upgrade_method: upgradeMethod, preserve_under_name: displayName },
+  { pg_version: integer, pg_build: buildName, upgrade_method: upgradeMethod, preserve_under_name: displayName },
   ['pg_version'],
 );
 export type UpgradeOptions = Static<typeof upgradeRequest>;
@@ -306,13 +310,15 @@ export const branchRoutes = {
     action: 'schema.read',
     operation: null,
     summary: 'Return the method and the warnings of a major upgrade, in place or into a new branch.',
-    query: object({ pg_version: digits, upgrade_method: upgradeMethod, new_branch: flagText }, ['pg_version']),
+    query: object({ pg_version: digits, pg_build: buildName, upgrade_method: upgradeMethod, new_branch: flagText }, [
+      'pg_version',
+    ]),
     response: upgradePlan,
   },
   'POST /projects/:project/branches/:branch/upgrade': {
     action: 'branch.manage',
     operation: 'upgrade',
-    summary: 'Upgrade the branch in place to a later Postgres major version, and keep its previous state as a branch.',
+    summary: 'Move the branch in place to a later Postgres major or another build, and keep its state as a branch.',
     body: upgradeRequest,
     response: branchUpgraded,
   },

@@ -5,7 +5,7 @@ import { connectionDetails, endpoint } from './endpoints.ts';
 import { enumOf, list, object, record } from './json-schema.ts';
 import { operation } from './operations.ts';
 import { project } from './projects.ts';
-import { displayName, id, identifier } from './request-values.ts';
+import { buildName, displayName, id, identifier } from './request-values.ts';
 import type { RouteTable } from './route.ts';
 import { bytes, flag, neonObject, text, time } from './values.ts';
 
@@ -43,6 +43,7 @@ const dataImportRequest = object(
     /** The Postgres data directory to import, as an absolute path on the pageserver's machine. */
     data_directory: { type: 'string', pattern: '^/', maxLength: 4096 } as const,
     name: displayName,
+    pg_build: buildName,
     /** The role that owns the project. If the imported cluster already has this role, it gets a new password. */
     role_name: identifier,
     /** If true, the new project is not deleted when the imported Postgres cluster fails to start. */

@@ -12,10 +12,11 @@ import {
   sizeLimitFields,
   suspendTimeout,
 } from './endpoints.ts';
-import { enumOf, exactObject, list, object, record, typed } from './json-schema.ts';
+import { enumOf, exactObject, list, map, object, record, typed } from './json-schema.ts';
 import { operations } from './operations.ts';
 import {
   annotations,
+  buildName,
   digits,
   displayName,
   flagText,
@@ -66,6 +67,8 @@ const projectQuery = object({
 const restrictedBranching = enumOf('maintainers', 'developers');
 
 const optionalFields = {
+  /** The Postgres build of the default branch. Not in Neon's API. */
+  pg_build: text,
   /** Who may create branches with rows from restricted branches. Absent for the default, `maintainers`. */
   restricted_branching: restrictedBranching,
   /** Present and true if a branch that receives restricted rows becomes restricted. Not in Neon's API. */
@@ -144,6 +147,7 @@ const createRequest = object(
     region_id: shortText,
     org_id: shortText,
     pg_version: integer,
+    pg_build: buildName,
     settings: uncheckedSettings,
     default_endpoint_settings: defaultEndpointSettings,
     ...sizeLimitFields,
@@ -168,7 +172,30 @@ const updateRequest = object(
   [],
 );
 
+const pgBuild = record(
+  {
+    name: text,
+    pg_version: count,
+    version: text,
+    state: enumOf('installed', 'on-demand', 'installable'),
+    libraries: map(text),
+    features: list(text),
+    is_default: flag,
+    /** True if following and imports may choose the build. */
+    is_choosable: flag,
+    reason: text,
+    project_count: count,
+  },
+  { bin_directory: text, extensions: list(text) },
+);
+
 export const projectRoutes = {
+  'GET /builds': {
+    action: 'platform.read',
+    summary: 'List the builds of Postgres with their minor versions, libraries and features.',
+    query: object({ pg_version: digits, extensions: flagText }),
+    response: record({ builds: list(pgBuild) }),
+  },
   'GET /projects': { action: 'project.read', query: projectQuery, response: projectList },
   'GET /projects/shared': { action: 'account.read', response: record(listFields) },
   'POST /projects': {
@@ -192,7 +219,7 @@ export const projectRoutes = {
   'GET /projects/:project/available_extensions': {
     action: 'project.read',
     summary: 'List the extensions available to a project. An extension with a refusal field cannot be created.',
-    query: object({ pg_version: digits }),
+    query: object({ pg_version: digits, pg_build: buildName }),
     response: extensionList,
   },
   'GET /allowed_extensions': {

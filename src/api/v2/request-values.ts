@@ -34,6 +34,9 @@ export const identifier = {
 } as const;
 
 export const id = { type: 'string', pattern: '^[a-z0-9-]{1,60}$' } as const;
+/** The name of a Postgres build, which can be a directory. Not in Neon's API. */
+export const buildName = { type: 'string', minLength: 1, maxLength: 4096 } as const;
+
 export const shortText = { type: 'string', maxLength: 1024 } as const;
 export const digits = { type: 'string', pattern: '^[0-9]{1,6}$', description: 'a whole number' } as const;
 export const limitUpTo1000 = {

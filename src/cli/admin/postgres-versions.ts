@@ -21,10 +21,23 @@ export async function postgresVersions(
   projects: readonly Project[],
 ): Promise<PostgresVersion[]> {
   const branches = await ofAllProjects(projects, (project) => listBranches(api, project).catch(() => []));
-  const used = new Set([...projects, ...branches].map((each) => each.pg_version));
-  return installations
-    .filter(({ pgVersion }) => projects.length === 0 || used.has(pgVersion))
-    .map(({ pgVersion, fullVersion, binDir }) => ({ major: pgVersion, version: fullVersion, bin_directory: binDir }));
+  const users = [...projects, ...branches];
+  const usersOf = (major: number, build: string | undefined) =>
+    users.filter((each) => each.pg_version === major && (each.pg_build ?? build) === build);
+  const fallbacks = installations.filter(
+    (each) => projects.length === 0 || usersOf(each.pgVersion, each.build).length > 0,
+  );
+  const served = new Set(fallbacks.flatMap((each) => usersOf(each.pgVersion, each.build)));
+  const others = installations.length === 0 ? [] : users.filter((each) => !served.has(each));
+  const listed = others.length === 0 ? undefined : await api.request('GET /builds').catch(() => undefined);
+  return [
+    ...fallbacks.map((each) => ({ major: each.pgVersion, version: each.fullVersion, bin_directory: each.binDir })),
+    ...(listed?.builds ?? [])
+      .filter((build) => others.some((each) => each.pg_version === build.pg_version && each.pg_build === build.name))
+      .flatMap(({ pg_version: major, version, bin_directory }) =>
+        bin_directory ? { major, version, bin_directory } : [],
+      ),
+  ].sort((a, b) => a.major - b.major);
 }
 
 export function describeVersions(versions: readonly PostgresVersion[]): string {

@@ -20,6 +20,7 @@ import { withBackupName } from './restore-branch.ts';
 
 interface UpgradeOptions extends ProjectOptions {
   readonly to: number;
+  readonly pgBuild?: string;
   readonly upgradeMethod?: UpgradeMethod;
   readonly preserveUnderName?: string;
   readonly preview?: true;
@@ -41,6 +42,7 @@ export function upgradeCommand(context: CliContext, ask: () => Ask): Command {
   return withBackupName(projectCommand('upgrade', 'upgrade a branch in place to a later Postgres major version', HELP))
     .argument('<branch>', 'name or ID of the branch')
     .requiredOption('--to <major>', 'Postgres major version to upgrade to', majorVersion)
+    .option('--pg-build <build>', 'build of that version (default: one with the features of the present build)')
     .addOption(upgradeMethodOption())
     .option('--preview', 'show the method and the warnings, and change nothing')
     .option('-y, --yes', 'do not ask for confirmation if there are warnings')
@@ -61,6 +63,7 @@ export function upgradeCommand(context: CliContext, ask: () => Ask): Command {
         ...branchParams(branch),
         body: {
           pg_version: options.to,
+          pg_build: options.pgBuild,
           upgrade_method: plan.upgrade_method,
           preserve_under_name: options.preserveUnderName,
         },
@@ -89,11 +92,16 @@ export async function announceUpgrade(
   context: CliContext,
   { api }: Pick<ProjectScope, 'api'>,
   branch: Branch,
-  { to, upgradeMethod, isNewBranch }: Pick<UpgradeOptions, 'to' | 'upgradeMethod'> & { readonly isNewBranch: boolean },
+  {
+    to,
+    pgBuild,
+    upgradeMethod,
+    isNewBranch,
+  }: Pick<UpgradeOptions, 'to' | 'pgBuild' | 'upgradeMethod'> & { readonly isNewBranch: boolean },
 ): Promise<UpgradeReport> {
   const { upgrade } = await api.request('GET /projects/:project/branches/:branch/upgrade', {
     ...branchParams(branch),
-    query: { pg_version: to, new_branch: isNewBranch, upgrade_method: upgradeMethod },
+    query: { pg_version: to, pg_build: pgBuild, new_branch: isNewBranch, upgrade_method: upgradeMethod },
   });
   for (const warning of upgrade.warnings) context.printError(`warning: ${warning}`);
   return upgrade;

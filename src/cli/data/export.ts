@@ -20,6 +20,7 @@ import type { CommandHelp } from '../client/help.ts';
 export type ExportTool = (request: {
   readonly platform: SelectedPlatform;
   readonly timelineId: string;
+  readonly pgBuild: string | undefined;
   readonly lsn: Lsn;
   readonly target: string;
   readonly dataChecksums: boolean;
@@ -86,6 +87,7 @@ export function exportCommand(context: CliContext, tool: ExportTool): Command {
       const exported = await tool({
         platform,
         timelineId: point.timeline_id,
+        pgBuild: branch.pg_build,
         lsn: parseLsn(point.lsn),
         target: options.pgdata,
         dataChecksums: options.dataChecksums,

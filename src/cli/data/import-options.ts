@@ -6,6 +6,7 @@ export interface ImportOptions extends CommonOptions {
   readonly from?: string;
   readonly name?: string;
   readonly pgVersion?: string;
+  readonly pgBuild?: string;
   readonly role?: string;
   readonly project?: string;
   readonly branch?: string;

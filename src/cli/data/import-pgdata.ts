@@ -21,7 +21,13 @@ export async function importDataDirectory(
   const begin = (dataDirectory: string) =>
     api.request('POST /projects/import', {
       body: {
-        import: { data_directory: dataDirectory, name: options.name, role_name: options.role, keep: options.keep },
+        import: {
+          data_directory: dataDirectory,
+          name: options.name,
+          pg_build: options.pgBuild,
+          role_name: options.role,
+          keep: options.keep,
+        },
       },
     });
   const directory = resolve(options.pgdata);

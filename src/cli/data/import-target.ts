@@ -20,6 +20,7 @@ import type { ImportOptions } from './import-options.ts';
 import type { ImportSource } from '../../pg-tools/import-source.ts';
 import type { SelectedPlatform } from '../client/platform.ts';
 import type { RestoreError } from '../../pg-tools/restore-errors.ts';
+import { chooseImportBuild } from './import-build.ts';
 
 export interface Target {
   /** The project to import into, with `pg_version` set to that of the target branch. */
@@ -64,6 +65,7 @@ export async function findExisting(
       2,
     );
   }
+  if (options.pgBuild !== undefined) throw new CliError('--pg-build applies only to a new project', 2);
   const { project } = await currentProject(context, api, options.project);
   const branch = await findBranch(api, project, options.branch);
   const trait = branch.refused_operations?.import;
@@ -90,6 +92,8 @@ export async function openTarget(
     );
   }
   const { pgVersion, notes } = chooseVersion(platform, options, source);
+  const build = options.pgBuild === undefined ? await chooseImportBuild(api, source, pgVersion) : undefined;
+  notes.push(...(build?.notes ?? []));
   const database = options.database ?? (source.database === 'postgres' ? undefined : source.database);
   const {
     project,
@@ -100,6 +104,7 @@ export async function openTarget(
       project: {
         name: options.name,
         pg_version: pgVersion,
+        pg_build: options.pgBuild ?? build?.pgBuild,
         // Mark the project as incomplete, so that a partial import is not mistaken for a finished one after a crash.
         ...(options.keep ? {} : { incomplete: true }),
         branch: { role_name: options.role, database_name: database },

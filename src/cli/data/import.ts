@@ -57,6 +57,7 @@ export function importCommand(context: CliContext): Command {
       '--pg-version <major>',
       'with --from: Postgres major version of the new project (default: the version of the source)',
     )
+    .option('--pg-build <build>', 'Postgres build of the new project (default: the one that fits the source best)')
     .option('--project <project>', 'with --from: restore into this existing project')
     .option('--branch <branch>', 'with --from: restore into this existing branch')
     .option(

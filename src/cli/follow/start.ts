@@ -26,6 +26,7 @@ interface StartOptions extends CommonOptions, ExclusionOptions {
   readonly check?: true;
   readonly method?: FollowMethod;
   readonly pgVersion?: number;
+  readonly pgBuild?: string;
   readonly jobs?: number;
   readonly unrestricted?: true;
   readonly wait: boolean;
@@ -62,7 +63,8 @@ command, the first copy continues; "strata unfollow" cancels it.`;
         FOLLOW_METHODS,
       ),
     )
-    .option('--pg-version <major>', "Postgres major version of the branch (default: the source's)", majorVersion);
+    .option('--pg-version <major>', "Postgres major version of the branch (default: the source's)", majorVersion)
+    .option('--pg-build <build>', 'Postgres build of the branch (default: the one that fits the source best)');
   return withExclusions(command)
     .addOption(jobsOption(COPY_JOBS_DEFAULT))
     .option('--unrestricted', 'let developers read and branch the followed branch, and not only maintainers')
@@ -73,7 +75,13 @@ command, the first copy continues; "strata unfollow" cancels it.`;
       if (name === undefined && !options.check) throw new CliError('specify the new project with --name', 2);
       const { api } = openPlatform(context, options);
       const source = await sourceRequest(context, options.from);
-      const asked = { ...source, method, pg_version: pgVersion, exclude: exclusionsOf(options) };
+      const asked = {
+        ...source,
+        method,
+        pg_version: pgVersion,
+        pg_build: options.pgBuild,
+        exclude: exclusionsOf(options),
+      };
       const { check } = await api.request('POST /follows/check', { body: { follow: asked } });
       if (options.check) {
         show(context, options, check, () => checkText(check, check.methods));
@@ -140,6 +148,7 @@ function checkText(check: FollowCheck, methods: FollowCheck['methods']): string 
       ]),
   ]);
   const heading = `${source}: Postgres ${version} on ${provider}, ${formatCount(tableCount, 'table')}`;
+  if (check.pg_build !== undefined) lines.push('', `build: ${check.pg_build}, of Postgres ${check.pg_version}`);
   const role = (check.role_sql ?? []).map((statement) => `  ${statement}`);
   if (role.length > 0) {
     lines.push('', 'A rotated password interrupts following. For a dedicated role, run this as an administrator, and');

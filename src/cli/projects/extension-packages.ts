@@ -1,7 +1,7 @@
 /** `strata extensions install` and `download`. They work on the files of this host, not through the API. */
 import { existsSync, statSync } from 'node:fs';
 import { join, resolve } from 'node:path';
-import { Command } from 'commander';
+import { Argument, Command } from 'commander';
 import { NODE_FILE_NAME, PLATFORM_FILE_NAME } from '../../api/control.ts';
 import {
   describeBuild,
@@ -30,6 +30,10 @@ import {
   isLocal,
   type RunningPlatform,
 } from '../client/platform.ts';
+
+const FROM_HELP =
+  'file, directory or URL of a conda channel to read the packages from ' +
+  '(default: STRATA_CONDA_CHANNEL, else conda-forge)';
 
 export type LoadInstaller = () => Promise<PackageInstaller>;
 
@@ -77,6 +81,38 @@ In a cluster, run the command on each agent's host.`,
     });
 }
 
+export function installBuildCommand(context: CliContext, loadInstaller: LoadInstaller): Command {
+  const command = platformCommand('install', "install conda-forge's build of Postgres on this host", {
+    notes: `
+No project changes its build. In a cluster, run the command on the host of each
+agent and each pageserver. For a host without internet access, create the file
+for --from with "strata extensions download postgres".`,
+    examples: ['strata builds install --pg-version 18'],
+  });
+  return command
+    .addArgument(new Argument('[build]', 'build to install').choices(['conda-forge']))
+    .option('--pg-version <majors>', 'comma-separated major versions (default: those that branches use)', majorList)
+    .option('--from <source>', FROM_HELP)
+    .action(async (_, options: PackageOptions) => {
+      const platform = localPlatform(context, options);
+      const branches = platform === undefined ? [] : await inEachProject(platform.api, listBranches);
+      const usedPgVersions = branches.map((branch) => branch.pg_version);
+      const installer = await loadInstaller();
+      const { directory, builds, notes } = await withRequest(context, ['postgres'], options, (request) =>
+        installer.install({ ...request, usedPgVersions }, platform?.file.extensionsDir),
+      );
+      for (const note of notes) context.printError(`warning: ${note}`);
+      const packages = builds.map((build) => ({ ...asJson(build), name: 'conda-forge', is_new: build.isNew }));
+      show(context, options, { directory, builds: packages }, () =>
+        builds
+          .map(
+            ({ isNew, version }) => `${isNew ? 'installed' : 'already installed:'} conda-forge's Postgres ${version}`,
+          )
+          .join('\n'),
+      );
+    });
+}
+
 export function downloadCommand(context: CliContext, loadInstaller: LoadInstaller): Command {
   return withPackageOptions(new Command('download'))
     .description('save packages in a file, for a host without internet access')
@@ -104,16 +140,13 @@ function withPackageOptions(command: Command): Command {
       '--pg-version <majors>',
       'comma-separated major versions (default: all that the source has; ' +
         'for postgis from a URL, those that branches use, else the default version)',
-      (text, earlier: readonly number[] | undefined) => [
-        ...(earlier ?? []),
-        ...text.split(',').map((major) => majorVersion(major.trim())),
-      ],
+      majorList,
     )
-    .option(
-      '--from <source>',
-      'file, directory or URL of a conda channel to read the packages from ' +
-        '(default: STRATA_CONDA_CHANNEL, else conda-forge)',
-    );
+    .option('--from <source>', FROM_HELP);
+}
+
+function majorList(text: string, earlier: readonly number[] | undefined): number[] {
+  return [...(earlier ?? []), ...text.split(',').map((major) => majorVersion(major.trim()))];
 }
 
 /** Returns undefined if no platform is running, as on an agent's host or during an image build. */

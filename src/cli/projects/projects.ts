@@ -31,6 +31,7 @@ interface CreateOptions extends CommonOptions {
   readonly name?: string;
   readonly retention?: number;
   readonly pgVersion?: string;
+  readonly pgBuild?: string;
   readonly role?: string;
   readonly database?: string;
   readonly enableLogicalReplication?: true;
@@ -59,6 +60,7 @@ export function projectsCommand(context: CliContext, ask: () => Ask = terminalAs
     'name of the new project (default: its ID)',
   )
     .option('--pg-version <major>', 'Postgres major version (default: the version that the platform was started with)')
+    .option('--pg-build <build>', 'Postgres build (default: the one that "strata builds" marks)')
     .option('--role <name>', 'role that owns the database (default: stratadb_owner)')
     .option('--database <name>', 'name of the first database (default: stratadb)')
     .option('--retention <time>', `${RETENTION} (default: 7d)`, historySeconds)
@@ -246,6 +248,7 @@ function createRequest(options: CreateOptions): BodyOf<'POST /projects'>['projec
     name: options.name,
     history_retention_seconds: options.retention,
     pg_version: options.pgVersion === undefined ? undefined : pgVersion,
+    pg_build: options.pgBuild,
     branch: { role_name: options.role, database_name: options.database },
     default_endpoint_settings: options.cu,
     settings: settingsOf(options),

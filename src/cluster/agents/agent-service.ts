@@ -13,6 +13,7 @@ import type { HostMemory, StoppedBranch } from '../../api/settings/host-resource
 import type { RunningCompute } from '../../api/wake.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { installedPackages } from '../../compute/packages/server-environment.ts';
+import type { ReportedBuild } from './agent-builds.ts';
 import { mergerService } from './remote-merger.ts';
 
 export interface ReportedCompute extends Pick<
@@ -36,6 +37,8 @@ export interface AgentReport {
   readonly sizeRefusal?: string | undefined;
   /** Releases before 0.10.0 do not report their extension packages. */
   readonly packages?: readonly InstalledPackage[];
+  /** Absent before cluster version 17. */
+  readonly builds?: readonly ReportedBuild[];
   /** Absent in the reports of releases that do not confine their computes. */
   readonly confinement?: ConfinementStatus;
 }
@@ -109,6 +112,7 @@ export class AgentService {
     return {
       ...{ sequence: ++this.#sequence, computes, exits, memory, isDiskFull: isDiskFull(), sizeRefusal, packages },
       confinement: agent.computes.confinement(),
+      builds: agent.installations.runnable(),
       ...(stoppedBranches.length > 0 && { stoppedBranches }),
     };
   }

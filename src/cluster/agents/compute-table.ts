@@ -22,6 +22,7 @@ import type { Metadata } from '../../control/metadata/metadata.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { ClusterNode, NodeSession } from '../link/cluster-node.ts';
 import type { LinkServer } from '../link/link-server.ts';
+import { agentsWithBuild } from './agent-builds.ts';
 import {
   type AgentReport,
   type AgentService,
@@ -367,7 +368,8 @@ export class ComputeTable {
 
   #place(spec: ComputeSpec, agents: readonly ClusterNode[]): ClusterNode {
     const changes = [...this.#changes.values()];
-    const candidates = agents.flatMap((node) => {
+    const able = agentsWithBuild(agents, (node) => reportOf(node)?.builds, spec.pgVersion, spec.pgBuild);
+    const candidates = able.flatMap((node) => {
       const memory = this.memoryOf(node);
       if (memory === undefined) return [];
       const startCount = changes.filter((change) => change.node === node).length;

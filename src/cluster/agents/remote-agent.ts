@@ -7,6 +7,7 @@ import type { Follower, FollowSpec } from '../../api/follow/follower.ts';
 import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
 import { lowestConfinement } from '../../api/settings/confinement.ts';
 import type { HostCaches } from '../../api/settings/host-resources.ts';
+import type { PgBuildName } from '../../api/settings/pg-builds.ts';
 import type { ComputeShards } from '../../api/shards/service.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
@@ -14,6 +15,7 @@ import { allow } from '../../base/net/rpc.ts';
 import { within } from '../../base/time-limit.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import type { LinkServer } from '../link/link-server.ts';
+import { agentsWithBuild, combineBuilds } from './agent-builds.ts';
 import { type ComputeTable, computesOf, hostOf, notRunning, reportOf, takesComputes } from './compute-table.ts';
 import { combinedMemory } from './placement.ts';
 import { remoteMasker } from './remote-masker.ts';
@@ -22,6 +24,7 @@ import { type MergerService, remoteMerger } from './remote-merger.ts';
 /** The first cluster version whose agents support the `inventory` call, which returns a `ClusterInventory`. */
 const INVENTORY_VERSION = 4;
 const ALLOW_WAIT_MS = 2_000;
+const BUILDS_WAIT_MS = 5_000;
 
 export interface RemoteAgentOptions {
   readonly link: LinkServer;
@@ -113,10 +116,12 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
 function remoteAdmin({ link, table }: RemoteAgentOptions): ComputeAdmin {
   const adminOf = (node: ClusterNode) => node.invocations.service<ComputeAdmin>('computeAdmin');
   const at = (endpointId: string) => adminOf(requireAgent(table, endpointId));
-  const anyAgent = async (): Promise<ClusterNode> => {
-    const node = await (table.pool?.spare() ?? (await table.agents())[0]!);
+  const withBuild = async (pgVersion: number, build: PgBuildName) => {
+    const node =
+      (await table.pool?.spare()) ??
+      agentsWithBuild(await table.agents(), (each) => reportOf(each)?.builds, pgVersion, build)[0]!;
     await table.sendAllowedExtensions(node);
-    return node;
+    return adminOf(node);
   };
   return {
     applyCatalog: async (id, catalog) => at(id).applyCatalog(id, catalog),
@@ -143,15 +148,30 @@ function remoteAdmin({ link, table }: RemoteAgentOptions): ComputeAdmin {
     rehearseScript: async (id, job, signal) => at(id).rehearseScript(id, job, signal),
     runScript: async (id, job, journal) => at(id).runScript(id, job, journal),
     endScript: async (id, jobId) => at(id).endScript(id, jobId),
-    checkSettings: async (pgVersion, settings) => adminOf(await anyAgent()).checkSettings(pgVersion, settings),
     // An agent that is down or slow gets the list later.
     allowExtensions: async () => {
       const agents = link.nodes('agent').filter(takesComputes);
       await Promise.allSettled(agents.map((node) => within(ALLOW_WAIT_MS, table.sendAllowedExtensions(node))));
     },
-    extensions: async (pgVersion) => adminOf(await anyAgent()).extensions(pgVersion),
-    icuCollations: async (pgVersion) => adminOf(await anyAgent()).icuCollations(pgVersion),
-    preloadLibraries: async (pgVersion) => adminOf(await anyAgent()).preloadLibraries(pgVersion),
+    checkSettings: async (pgVersion, settings, build) =>
+      (await withBuild(pgVersion, build)).checkSettings(pgVersion, settings, build),
+    extensions: async (pgVersion, build) => (await withBuild(pgVersion, build)).extensions(pgVersion, build),
+    icuCollations: async (pgVersion, build) => (await withBuild(pgVersion, build)).icuCollations(pgVersion, build),
+    preloadLibraries: async (pgVersion, build) =>
+      (await withBuild(pgVersion, build)).preloadLibraries(pgVersion, build),
+    // Do not wait for an agent, because a project can be created without one. All compute pods have the same image.
+    builds: async (...request) => {
+      const asked = link
+        .nodes('agent')
+        .filter(takesComputes)
+        .slice(0, table.pool === undefined ? undefined : 1);
+      const lists = await Promise.all(
+        asked.map((node) => within(BUILDS_WAIT_MS, adminOf(node).builds(...request)).catch(() => undefined)),
+      );
+      return combineBuilds(lists.filter((list) => Array.isArray(list)));
+    },
+    buildObstacles: async (id, differences) => at(id).buildObstacles(id, differences),
+    rebuildIndexes: async (id, differences) => at(id).rebuildIndexes(id, differences),
   };
 }
 

@@ -22,7 +22,7 @@ const SCHEMAS: Readonly<Record<number, number>> = {
   14: 52,
   15: 52,
   16: 52,
-  17: 53,
+  17: 54,
 };
 
 /**

@@ -7,6 +7,7 @@ import { randomBytes } from 'node:crypto';
 import { TEMPLATE_ID_PREFIX } from '../../api/cluster/attachments.ts';
 import type { BranchPoint } from '../../api/control.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
+import type { PgBuildName } from '../../api/settings/pg-builds.ts';
 import type { Settings } from '../../control/metadata/settings.ts';
 import { templateTimelineId } from '../../orchestration/storage/template.ts';
 import type { ClusterPageservers } from './cluster-pageservers.ts';
@@ -16,7 +17,12 @@ import type { ClusterPageservers } from './cluster-pageservers.ts';
  * import the resulting data directory only from its own disk.
  */
 export interface TemplateService {
-  create(pgVersion: number, adminPassword: string, importTimeline: PageserverClient['importTimeline']): Promise<void>;
+  create(
+    pgVersion: number,
+    adminPassword: string,
+    importTimeline: PageserverClient['importTimeline'],
+    pgBuild?: PgBuildName,
+  ): Promise<void>;
 }
 
 export interface TemplatesOptions {
@@ -26,9 +32,13 @@ export interface TemplatesOptions {
   readonly progress: (text: string) => void;
 }
 
-export async function provideClusterTemplate(options: TemplatesOptions, pgVersion: number): Promise<BranchPoint> {
+export async function provideClusterTemplate(
+  options: TemplatesOptions,
+  pgVersion: number,
+  pgBuild: PgBuildName,
+): Promise<BranchPoint> {
   const { pageservers, settings, adminPassword, progress } = options;
-  const name = `template-${templateTimelineId(pgVersion)}` as const;
+  const name = `template-${templateTimelineId(pgVersion, pgBuild)}` as const;
   const known = settings.get(name);
   if (known !== undefined) return JSON.parse(known) as BranchPoint;
   const node = pageservers.up()[0]!;
@@ -37,7 +47,7 @@ export async function provideClusterTemplate(options: TemplatesOptions, pgVersio
   const timelineId = `${TEMPLATE_ID_PREFIX}${randomBytes(8).toString('hex')}`;
   await node.invocations
     .service<TemplateService>('templates')
-    .create(pgVersion, adminPassword, (request) => client.importTimeline({ ...request, timelineId }));
+    .create(pgVersion, adminPassword, (request) => client.importTimeline({ ...request, timelineId }), pgBuild);
   const template = { timelineId, lsn: (await client.timelineStatus(timelineId)).lastRecordLsn };
   settings.set(name, JSON.stringify(template));
   return template;

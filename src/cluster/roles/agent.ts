@@ -13,7 +13,7 @@ import { DiskReserve } from '../../base/disk/disk-reserve.ts';
 import { resolveHost } from '../../base/net/resolver.ts';
 import type { Certificate } from '../../base/trust/certificate.ts';
 import type { TimelineTokens } from '../../base/trust/credentials.ts';
-import { Installations, provideInstallation } from '../../compute/process/installation.ts';
+import { provideInstallation } from '../../compute/process/installation.ts';
 import {
   freeSegments,
   makeSharedMemoryDir,
@@ -22,6 +22,8 @@ import {
 } from '../../compute/process/shared-memory.ts';
 import { startStorageRelay, type StorageRelay } from '../../compute/relay/storage-relay.ts';
 import { Confinement } from '../../compute/confinement/confinement.ts';
+import { Installations } from '../../compute/process/installations.ts';
+import { provideLocale } from '../../compute/process/provided-locale.ts';
 import { ShimLibrary } from '../../compute/shim/library.ts';
 import { TimelineCredentials } from '../../compute/timeline-credentials.ts';
 import { LeaseFiles } from '../../compute/wal/lease-files.ts';
@@ -128,6 +130,7 @@ async function startLocalAgent(
   const chosen = await provideInstallation(pgBinDir === undefined ? {} : { pgBinDir }, progress, signal);
   const installations = new Installations(chosen, user, directory.runDir, progress);
   cleanup.add(() => installations.close());
+  void provideLocale(progress);
   const shim = await ShimLibrary.open(directory.libraryDirs, {
     installation: await installations.of(chosen.pgVersion),
     user,
@@ -137,6 +140,7 @@ async function startLocalAgent(
     ...{ libraryDirs: directory.libraryDirs, user, dataDirectory: directory.path },
     hidden: [directory.path, directory.runDir],
     ownBinDir: pgBinDir === undefined ? undefined : (await installations.of(chosen.pgVersion)).binDir,
+    isOwnBuild: (binDir) => installations.isOwn(binDir),
   });
   cleanup.add(() => confinement.close());
   log.info({ confinement: confinement.status }, `confinement level ${confinement.status.level}`);

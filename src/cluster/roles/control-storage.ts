@@ -121,8 +121,12 @@ export function connectStorage(
     rebuiltLogs: () => rebuiltLogsOf(settings),
     commitLsnOf: (timelineId) => table.commitLsnOf(timelineId),
     mayLosePrimaries: true,
-    provideTemplate: (pgVersion) =>
-      provideClusterTemplate({ pageservers, settings, adminPassword: secrets.adminPassword, progress }, pgVersion),
+    provideTemplate: (pgVersion, pgBuild) =>
+      provideClusterTemplate(
+        { pageservers, settings, adminPassword: secrets.adminPassword, progress },
+        pgVersion,
+        pgBuild,
+      ),
   });
   cleanup.add(() => storage.close());
   const packages = () => link.nodes('agent').flatMap((node) => reportOf(node)?.packages ?? []);

@@ -5,7 +5,7 @@ import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import { type Generations, generationsOver } from '../../api/generations.ts';
 import { addressesOf } from '../../api/safekeeper-set.ts';
 import { toStrataError } from '../../base/errors.ts';
-import { provideInstallation, reachableInstallation } from '../../compute/process/installation.ts';
+import { reachableInstallation } from '../../compute/process/installation.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
 import { BRIEF_RETRY } from '../../object-store/retry.ts';
 import { runPageserver } from '../../pageserver/main.ts';
@@ -95,13 +95,15 @@ function templateService({ directory: { runDir }, user }: Node, { progress, sign
   // directory.
   let previous: Promise<unknown> = Promise.resolve();
   return {
-    create: (pgVersion, adminPassword, importTimeline) => {
+    create: (pgVersion, adminPassword, importTimeline, pgBuild) => {
       const created = previous.then(async () => {
         const { importTemplate } = await import('../../orchestration/storage/template.ts');
-        const found = await provideInstallation({ pgVersion }, progress, signal);
+        const { provideBuildOrFallback } = await import('../../compute/process/builds.ts');
+        const found = await provideBuildOrFallback(pgVersion, pgBuild, progress, signal);
         const installation = reachableInstallation(found, user, runDir);
         const { optionalLauncher } = await import('../../compute/confinement/confinement.ts');
-        const launcher = await optionalLauncher(installation.binDir, { user, runDir }, progress);
+        const ownBinDir = found.build === found.binDir ? installation.binDir : undefined;
+        const launcher = await optionalLauncher(installation.binDir, { user, runDir, ownBinDir }, progress);
         await importTemplate({ importTimeline }, { installation, user, runDir, adminPassword, launcher });
       });
       previous = created.catch(() => {});

@@ -523,6 +523,14 @@ async function checkDatabase(client: Client): Promise<string[]> {
         '(see "strata extensions install --help")',
     );
   }
+  const lz4 = await client.query<{ name: string }>(
+    `SELECT DISTINCT attrelid::regclass::text AS name FROM pg_attribute WHERE attcompression = 'l' AND NOT attisdropped
+      AND NOT EXISTS (SELECT FROM pg_settings WHERE name = 'default_toast_compression' AND 'lz4' = ANY (enumvals))`,
+  );
+  if (lz4.rows.length > 0) {
+    const names = list(lz4.rows.map((row) => row.name));
+    notes.push(`this build cannot read the LZ4 columns of ${names}: choose another with "strata builds change"`);
+  }
   const libraries = await missingLibraries(client);
   if (libraries.length > 0) notes.push(`function libraries that are not installed here: ${list(libraries)}`);
   const untrusted = await client.query<{ name: string }>(

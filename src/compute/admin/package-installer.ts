@@ -67,7 +67,7 @@ function selectBuilds(wanted: string, { pgVersions, usedPgVersions = [] }: Packa
   if (pgVersions !== undefined) return select(pgVersions);
   const inFile = builds.filter(({ archives }) => archives.every((archive) => source.has?.(archive)));
   if (inFile.length > 0) return inFile;
-  if (builds.length > 0 && !NEEDS_RUNTIME.includes(name)) return builds;
+  if (builds.length > 0 && !NEEDS_RUNTIME.includes(name) && name !== 'postgres') return builds;
   // Install large extension packages only for the Postgres majors that are in use.
   const used = usedPgVersions.filter((major) => majors.includes(major));
   return select(used.length > 0 ? used : [usedPgVersions[0] ?? defaultPgVersion()]);

@@ -27,6 +27,8 @@ export interface HostOptions extends ConfinementOptions {
   readonly dataDirectory?: string;
   /** The bin directory of the operator's own Postgres build, if there is one. */
   readonly ownBinDir?: string | undefined;
+  /** Whether the programs in a bin directory may use files outside their build's directories. */
+  readonly isOwnBuild?: (binDir: string) => boolean;
 }
 
 type Features = Pick<Launcher, 'hasNamespaces' | 'landlockAbi'>;
@@ -43,6 +45,7 @@ export class Confinement {
   readonly #features: Features;
   readonly #common: readonly string[];
   readonly #hidden: string[];
+  readonly #isOwnBuild: (binDir: string) => boolean;
   readonly #user: ProcessOwner | undefined;
   readonly #readable = new Map<string, Promise<readonly string[]>>();
   #diskProbeFd: number | undefined;
@@ -53,6 +56,7 @@ export class Confinement {
     this.#build = build;
     this.#features = probe.features;
     this.#common = common;
+    this.#isOwnBuild = (binDir) => binDir !== options.ownBinDir && options.isOwnBuild?.(binDir) === true;
     this.#hidden = [...options.hidden];
     this.#user = options.user;
     if (options.dataDirectory === undefined) return;
@@ -106,7 +110,9 @@ export class Confinement {
     if (this.status.level === 'none') return [];
     // The builds of the container image are in /usr, and a pod's first wake should not wait for their inspection.
     const root = isInPod() ? undefined : process.env['STRATA_PG_ROOT'];
-    const own = [...new Set(binDirs)].filter((path) => root && path.startsWith(resolve(root)));
+    const own = [...new Set(binDirs)].filter(
+      (path) => this.#isOwnBuild(path) || (root && path.startsWith(resolve(root))),
+    );
     const ofOwn = await Promise.all(own.map((path) => ownBuildPaths(path, this.#user)));
     return withoutHidden([...this.#common, ...binDirs.flatMap(buildPaths), ...ofOwn.flat()], this.#hidden);
   }

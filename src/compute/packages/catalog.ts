@@ -9,10 +9,10 @@ import type { PackageBuild } from '../../api/settings/extensions.ts';
 /** The installable extension packages. Each is named after its main extension. */
 export const EXTENSION_PACKAGES = ['postgis', 'vector'] as const;
 /**
- * All downloadable packages. The `pg_upgrade` package is a complete Postgres build that is used only for its tools, and
- * never runs a compute.
+ * All downloadable packages. `postgres` is conda-forge's build of Postgres, with its headers. `pg_upgrade` has the same
+ * archives, but is used only for its tools, and never runs a compute.
  */
-export const PACKAGE_NAMES = [...EXTENSION_PACKAGES, 'pg_upgrade'] as const;
+export const PACKAGE_NAMES = [...EXTENSION_PACKAGES, 'pg_upgrade', 'postgres'] as const;
 export type PackageName = (typeof PACKAGE_NAMES)[number];
 /**
  * Packages that need a newer C++ runtime library than most systems have. Each bundles that library, and Postgres must
@@ -44,7 +44,7 @@ export function buildsOf(name: PackageName): Build[] {
   lock ??= JSON.parse(readFileSync(join(import.meta.dirname, 'lock.json'), 'utf8')) as Lock;
   const { builds, archives } = lock;
   return builds
-    .filter((build) => build.name === name && build.arch === process.arch)
+    .filter((build) => build.name === (name === 'postgres' ? 'pg_upgrade' : name) && build.arch === process.arch)
     .map(({ pgVersion, version, paths }) => ({
       name,
       pgVersion,

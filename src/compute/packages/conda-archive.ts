@@ -29,14 +29,29 @@ const UNUSED_AT_RUN_TIME =
  * that a user created, which is unsafe.
  */
 const UNSAFE_SCRIPT = /--unpackaged.*\.sql$/;
+const USED_BY_PGXS = /^(include|lib\/pgxs)(\/|$)|^lib\/libpg\w+\.a$/;
 
-/** Unpacks verified `bytes` into `directory`, for use after that directory is renamed to `prefix`. */
-export async function unpackArchive(fileName: string, bytes: Buffer, directory: string, prefix: string): Promise<void> {
+type Filter = (path: string) => boolean;
+
+/**
+ * Unpacks verified `bytes` into `directory`, for use after that directory is renamed to `prefix`. `hasHeaders` keeps
+ * the files that are needed to compile extensions.
+ */
+export async function unpackArchive(
+  fileName: string,
+  bytes: Buffer,
+  directory: string,
+  prefix: string,
+  hasHeaders = false,
+): Promise<void> {
+  const isWanted: Filter = (path) => (hasHeaders && USED_BY_PGXS.test(path)) || isUsedAtRunTime(path);
   const isZip = fileName.endsWith('.conda');
-  await (isZip ? unzip(bytes, 'info-', directory) : untar(Readable.from([bytes]), unbzip2(), directory));
+  await (isZip
+    ? unzip(bytes, 'info-', directory, isWanted)
+    : untar(Readable.from([bytes]), unbzip2(), directory, isWanted));
   const { paths } = JSON.parse(await readFile(join(directory, PATHS_FILE), 'utf8')) as { paths: PathEntry[] };
   // Skip the contents of a package without files (a metapackage). Its tar file is empty, and tar would reject it.
-  if (isZip && paths.length > 0) await unzip(bytes, 'pkg-', directory);
+  if (isZip && paths.length > 0) await unzip(bytes, 'pkg-', directory, isWanted);
   for (const { _path, prefix_placeholder: placeholder, file_mode: mode } of paths) {
     if (placeholder === undefined || !isWanted(_path)) continue;
     const path = join(directory, _path);
@@ -47,19 +62,29 @@ export async function unpackArchive(fileName: string, bytes: Buffer, directory: 
   await rm(join(directory, 'info'), { recursive: true });
 }
 
-function isWanted(path: string): boolean {
+function isUsedAtRunTime(path: string): boolean {
   return !UNUSED_AT_RUN_TIME.test(path) && !UNSAFE_SCRIPT.test(path);
 }
 
-async function unzip(bytes: Buffer, part: 'info-' | 'pkg-', directory: string): Promise<void> {
+async function unzip(bytes: Buffer, part: 'info-' | 'pkg-', directory: string, isWanted: Filter): Promise<void> {
   const zip = await fromBufferPromise(bytes);
   for await (const entry of zip.eachEntry()) {
     if (!entry.fileName.startsWith(part)) continue;
-    await untar(await zip.openReadStreamPromise(entry), createZstdDecompress({ chunkSize: 1 << 18 }), directory);
+    await untar(
+      await zip.openReadStreamPromise(entry),
+      createZstdDecompress({ chunkSize: 1 << 18 }),
+      directory,
+      isWanted,
+    );
   }
 }
 
-async function untar(input: Readable, decompress: NodeJS.ReadWriteStream, cwd: string): Promise<void> {
+async function untar(
+  input: Readable,
+  decompress: NodeJS.ReadWriteStream,
+  cwd: string,
+  isWanted: Filter,
+): Promise<void> {
   const filter = (path: string): boolean => path === PATHS_FILE || isWanted(path);
   // Options for tar extraction: `preservePaths` allows symlinks that point to other symlinks, as those of shared
   // libraries do. That is safe because the archive was verified against a pinned hash. `sync` ensures that no write is

@@ -45,7 +45,9 @@ export async function installBuild(
       await rm(partial, { recursive: true, force: true });
       if (!existsSync(prefix)) {
         await mkdir(partial);
-        await readArchives(build, options, ({ path }, bytes) => unpackArchive(path, bytes, partial, prefix));
+        await readArchives(build, options, ({ path }, bytes) =>
+          unpackArchive(path, bytes, partial, prefix, build.name === 'postgres'),
+        );
         await sealTree(partial, options.signal);
         await renameDurably(partial, prefix);
       }

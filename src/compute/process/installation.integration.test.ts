@@ -5,7 +5,8 @@ import { tmpdir } from 'node:os';
 import { dirname, join, relative, resolve } from 'node:path';
 import { after, test } from 'node:test';
 import { PG_VERSIONS } from '../../postgres/version.ts';
-import { findInstallation, installationEnvironment, Installations, provideInstallation } from './installation.ts';
+import { findInstallation, installationEnvironment, provideInstallation } from './installation.ts';
+import { Installations } from './installations.ts';
 
 const directory = mkdtempSync(join(tmpdir(), 'strata-installation-'));
 after(() => rmSync(directory, { recursive: true, force: true }));
@@ -40,7 +41,7 @@ test('findInstallation reads the version of a build in pgBinDir, and sets no LD_
   mkdirSync(join(dirname(binDir), 'lib'));
   writeFileSync(join(dirname(binDir), 'lib', 'pgoutput.so'), '');
   const installation = findInstallation({ pgBinDir: binDir });
-  assert.deepEqual(installation, { binDir, pgVersion: 15, fullVersion: '15.9', tlsClients: 'none' });
+  assert.deepEqual(installation, { build: binDir, binDir, pgVersion: 15, fullVersion: '15.9', tlsClients: 'none' });
   assert.equal(installationEnvironment(installation)['LD_LIBRARY_PATH'], undefined);
 });
 

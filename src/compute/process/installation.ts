@@ -1,5 +1,5 @@
 /**
- * Chooses the Postgres binaries that a compute runs, and the Unix user that runs them.
+ * Finds Postgres binaries, and the Unix user that runs them. builds.ts chooses among several builds of one major.
  *
  * Binaries come from npm (installation-packages.ts), or from any installed build by path. Postgres refuses to run as
  * root, so a platform that runs as root starts it as an unprivileged user. That user must be able to enter every
@@ -20,6 +20,7 @@ import {
   mkdirSync,
   readdirSync,
   readFileSync,
+  realpathSync,
   renameSync,
   rmSync,
   statSync,
@@ -30,7 +31,8 @@ import { makeDirectories } from '../../base/disk/directories.ts';
 import { StrataError } from '../../base/errors.ts';
 import { PG_VERSIONS, type PgVersion } from '../../postgres/version.ts';
 import { packagesEnvironment, runtimeDirectories } from '../packages/server-environment.ts';
-import { cachedPackage, fetchPackage, findPackage, NPM_RELEASES, packageVersion } from './installation-packages.ts';
+import { fetchPackage, findPackage, NPM_RELEASES, packageVersion } from './installation-packages.ts';
+import { providedLocaleDirectory } from './provided-locale.ts';
 
 /** The Unix user that runs Postgres processes. */
 export interface UnixUser {
@@ -40,6 +42,8 @@ export interface UnixUser {
 }
 
 export interface PostgresInstallation {
+  /** The build's name among those of its major (api/settings/pg-builds.ts). */
+  readonly build: string;
   readonly binDir: string;
   readonly pgVersion: PgVersion;
   /** The version as `postgres --version` prints it, for example `17.10`. */
@@ -121,13 +125,13 @@ export async function provideInstallation(
   return findInstallation(options);
 }
 
-function supportedVersion(wanted: number): PgVersion {
+export function supportedVersion(wanted: number): PgVersion {
   const pgVersion = PG_VERSIONS.find((version) => version === wanted);
   if (pgVersion !== undefined) return pgVersion;
   throw new StrataError('bad-request', `Postgres ${wanted} is not supported; Strata supports ${listOfMajors()}`);
 }
 
-function buildsRoot(): string | undefined {
+export function buildsRoot(): string | undefined {
   const root = process.env['STRATA_PG_ROOT'];
   return root ? resolve(root) : undefined;
 }
@@ -147,7 +151,7 @@ function installationInRoot(root: string, pgVersion: PgVersion): PostgresInstall
     );
   }
   const installation = installationIn(binDir, undefined);
-  if (installation.pgVersion === pgVersion) return installation;
+  if (installation.pgVersion === pgVersion) return { ...installation, build: 'image' };
   throw new StrataError(
     'bad-request',
     `${binDir} contains Postgres ${installation.fullVersion}: name each directory in STRATA_PG_ROOT after its ` +
@@ -156,10 +160,10 @@ function installationInRoot(root: string, pgVersion: PgVersion): PostgresInstall
 }
 
 /** Describes an npm package's installation without running its binaries. */
-function installationOfPackage(root: string, pgVersion: PgVersion): PostgresInstallation {
+export function installationOfPackage(root: string, pgVersion: PgVersion): PostgresInstallation {
   const fullVersion = (packageVersion(root) ?? NPM_RELEASES[pgVersion].version).split('.').slice(0, 2).join('.');
   // npm's builds include OpenSSL 1.1.1, which no longer gets security fixes, so only local clients may use its TLS.
-  return { binDir: join(root, 'native', 'bin'), pgVersion, fullVersion, tlsClients: 'local' };
+  return { build: 'npm', binDir: join(root, 'native', 'bin'), pgVersion, fullVersion, tlsClients: 'local' };
 }
 
 function installationIn(binDir: string, pgVersion: number | undefined): PostgresInstallation {
@@ -191,81 +195,28 @@ function installationIn(binDir: string, pgVersion: number | undefined): Postgres
   // only local clients to use that build's TLS.
   const bringsOldTls = existsSync(join(dirname(binDir), 'lib/libssl.so.1.1'));
   const tlsClients = program.includes('libssl') ? (bringsOldTls ? 'local' : 'all') : 'none';
-  return { binDir, pgVersion: major, fullVersion, tlsClients };
+  const packaged = distributionBinDir(major);
+  const build = packaged !== undefined && realpathSync(packaged) === realpathSync(binDir) ? 'distribution' : binDir;
+  return { build, binDir, pgVersion: major, fullVersion, tlsClients };
 }
 
-function missingProgram(binDir: string): string | undefined {
+/**
+ * Finds the packages of Debian, of postgresql.org's RPM repository, and of SUSE. In the image, Debian's directory is a
+ * link to STRATA_PG_ROOT.
+ */
+export function distributionBinDir(pgVersion: PgVersion): string | undefined {
+  const root = buildsRoot();
+  return [`/usr/lib/postgresql/${pgVersion}/bin`, `/usr/pgsql-${pgVersion}/bin`, `/usr/lib/postgresql${pgVersion}/bin`]
+    .filter((binDir) => missingProgram(binDir) === undefined)
+    .find((binDir) => root === undefined || realpathSync(binDir).startsWith('/usr/'));
+}
+
+export function missingProgram(binDir: string): string | undefined {
   return ['postgres', 'initdb'].find((program) => !existsSync(join(binDir, program)));
 }
 
 function listOfMajors(): string {
   return `${PG_VERSIONS.slice(0, -1).join(', ')} and ${PG_VERSIONS.at(-1)}`;
-}
-
-/**
- * The Postgres builds that a platform offers: the one that it was started with, and for other majors those of
- * STRATA_PG_ROOT or npm. npm's builds are downloaded on first use. Each build is made accessible to the Postgres user.
- */
-export class Installations {
-  readonly #chosen: PostgresInstallation;
-  readonly #user: UnixUser | undefined;
-  readonly #stagingDir: string;
-  readonly #progress: (text: string) => void;
-  readonly #reachable = new Map<number, Promise<PostgresInstallation>>();
-  readonly #closing = new AbortController();
-
-  constructor(
-    chosen: PostgresInstallation,
-    user: UnixUser | undefined,
-    stagingDir: string,
-    progress: (text: string) => void,
-  ) {
-    this.#chosen = chosen;
-    this.#user = user;
-    this.#stagingDir = stagingDir;
-    this.#progress = progress;
-  }
-
-  /** Returns the available majors, in ascending order. */
-  pgVersions(): readonly PgVersion[] {
-    const available = availablePgVersions();
-    return PG_VERSIONS.filter((pgVersion) => pgVersion === this.#chosen.pgVersion || available.includes(pgVersion));
-  }
-
-  /**
-   * Returns an installation for each available major, including those that are not downloaded yet. The paths may be
-   * inaccessible to the Postgres user.
-   */
-  all(): readonly PostgresInstallation[] {
-    return this.pgVersions().map((pgVersion) => {
-      if (pgVersion === this.#chosen.pgVersion) return this.#chosen;
-      if (buildsRoot() !== undefined) return findInstallation({ pgVersion });
-      return installationOfPackage(findPackage(pgVersion) ?? cachedPackage(pgVersion), pgVersion);
-    });
-  }
-
-  /** Cancels downloads in progress. */
-  close(): void {
-    this.#closing.abort(new StrataError('unavailable', 'the platform is stopping'));
-  }
-
-  /** Returns the major's installation. Throws `unavailable` if the download fails; the next call retries. */
-  of(pgVersion: number): Promise<PostgresInstallation> {
-    const known = this.#reachable.get(pgVersion);
-    if (known !== undefined) return known;
-    const provided = this.#provide(pgVersion);
-    this.#reachable.set(pgVersion, provided);
-    provided.catch(() => this.#reachable.delete(pgVersion));
-    return provided;
-  }
-
-  async #provide(pgVersion: number): Promise<PostgresInstallation> {
-    const isChosen = pgVersion === this.#chosen.pgVersion;
-    const found = isChosen
-      ? this.#chosen
-      : await provideInstallation({ pgVersion }, this.#progress, this.#closing.signal);
-    return reachableInstallation(found, this.#user, this.#stagingDir);
-  }
 }
 
 /**
@@ -277,8 +228,10 @@ export function installationEnvironment(installation: PostgresInstallation): Rea
   const lib = join(dirname(installation.binDir), 'lib');
   const bringsLibraries = existsSync(lib) && readdirSync(lib).some((name) => /^lib.+\.so(\.\d+)*$/.test(name));
   const { LOCPATH } = process.env;
+  const locales = providedLocaleDirectory();
   return {
     PATH: '/usr/bin:/bin',
+    ...(locales === undefined ? {} : { PATH: `${locales}:/usr/bin:/bin`, PROVIDED_LOCPATH: locales }),
     TZ: 'UTC',
     ...(LOCPATH === undefined ? {} : { LOCPATH }),
     ...(bringsLibraries ? { LD_LIBRARY_PATH: [lib, ...runtimeDirectories(installation.pgVersion)].join(':') } : {}),

@@ -322,6 +322,10 @@ export class BranchPoints {
     const isSameVersion = first.pg_version === second.pg_version;
     const upgrades = [first, second].map((each) => this.lastUpgrade(each)?.timeline_id);
     if (isSameVersion && upgrades[0] === upgrades[1]) return;
+    if (isSameVersion && first.pg_build !== second.pg_build) {
+      const builds = `${first.pg_build} and ${second.pg_build}`;
+      throw new StrataError('conflict', `cannot ${action} across a change of build (${builds}): ${nextStep}`);
+    }
     const versions = isSameVersion
       ? `they reached Postgres ${first.pg_version} separately`
       : `Postgres ${first.pg_version} and ${second.pg_version}`;

@@ -9,6 +9,7 @@ type RequiredColumn =
   | 'ancestor_timeline_id'
   | 'ancestor_lsn'
   | 'pg_version'
+  | 'pg_build'
   | 'name'
   | 'created_at';
 

@@ -60,7 +60,12 @@ test('an operation that knows nothing of restriction cannot leave restricted row
   await using api = new Api();
   const { project, main, row } = await setUp(api);
   const { metadata } = api.world;
-  const history = { ancestor_timeline_id: row(main.branch).timeline_id, ancestor_lsn: 1, pg_version: 17 };
+  const history = {
+    ancestor_timeline_id: row(main.branch).timeline_id,
+    ancestor_lsn: 1,
+    pg_version: 17,
+    pg_build: null,
+  };
   metadata.insert('branches', newBranchRow({ id: 'new', name: 'new', project_id: project, created_at: 0, ...history }));
   assert.equal(row('new').restricted, 1);
   assert.throws(() => metadata.run(db.updateTable('branches').set({ restricted: 0 })), /guarded columns/);

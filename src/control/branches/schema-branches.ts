@@ -79,6 +79,7 @@ export class SchemaBranches {
         ancestor_timeline_id: timelineId,
         ancestor_lsn: 0,
         pg_version: point.branch.pg_version,
+        pg_build: point.branch.pg_build,
         name: name ?? id,
         init_source: 'schema-only',
         schema_source_id: source.id,
@@ -151,6 +152,7 @@ export class SchemaBranches {
         ancestor_timeline_id: owner.timeline_id,
         ancestor_lsn: lsn,
         pg_version: owner.pg_version,
+        pg_build: owner.pg_build,
         parent_id: source.id,
         restricted: source.restricted,
         name: `${source.name}, for the schema of ${branch.name}`,
@@ -195,7 +197,7 @@ export class SchemaBranches {
       metadata.update('branches', branch.id, { timeline_id: timelineId, ancestor_timeline_id: timelineId });
     }
     await this.#branches.shardCopies.createTimelines(original);
-    const template = await storage.ensureTemplate(pgVersion);
+    const template = await storage.ensureTemplate(pgVersion, original.pg_build);
     await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor: template });
     try {
       const { wakes } = this.#endpoints.lifecycle;

@@ -115,6 +115,7 @@ export class ShardCopies {
       ancestor_timeline_id: timelineId,
       ancestor_lsn: lsn,
       pg_version: home.pg_version,
+      pg_build: home.pg_build,
       parent_id: source.id,
       parent_lsn: lsn,
       catalog_is_seen: cut.isHead && this.#catalog.isInSync(source) ? 1 : 0,

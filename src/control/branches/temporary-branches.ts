@@ -14,7 +14,7 @@ export interface TemporaryScope extends Disposable {
   /** Returns the columns with which `Branches.create` or `createAt` creates a branch in this scope. */
   reserve(): Pick<BranchRow, 'id' | 'kind' | 'holder'>;
   /** Inserts a branch whose timeline the caller creates. By default, it shares no history with `parent`. */
-  insert(parent: BranchRow, columns: Pick<BranchRow, 'pg_version'> & Partial<BranchRow>): BranchRow;
+  insert(parent: BranchRow, columns: Pick<BranchRow, 'pg_version' | 'pg_build'> & Partial<BranchRow>): BranchRow;
   /** Takes the branch out of this scope, and keeps it until a sweep finds that `isNeeded` returns false. */
   keepWhile(branch: BranchRow, isNeeded: () => boolean): void;
   /** Moves an existing temporary branch into this scope. */

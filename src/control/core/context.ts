@@ -33,6 +33,8 @@ export interface ControlConfig {
   /** True if there are standby control planes, which may change the metadata while this one is not running. */
   readonly hasStandbys?: boolean;
   readonly defaultPgVersion: number;
+  /** The name of the build of `--pg-bin-dir`, on a single machine. */
+  readonly requestedPgBuild?: string | undefined;
   /** The Postgres major versions whose binaries are available. */
   readonly availablePgVersions: readonly number[];
   /** The extension builds that `strata extensions install` offers. */

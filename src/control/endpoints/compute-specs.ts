@@ -250,6 +250,7 @@ function commonSpecOf(metadata: Metadata, project: ProjectRow, branch: BranchRow
     tenantId: project.tenant_id,
     timelineId: branch.timeline_id,
     pgVersion: branch.pg_version,
+    ...(branch.pg_build === null ? {} : { pgBuild: branch.pg_build }),
     isProduction: runsAsProduction(metadata, branch),
     ...(isIsolatedByKey(metadata, branch) ? { isIsolated: true } : {}),
     ...preloadLibrariesOf(project),

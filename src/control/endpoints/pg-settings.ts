@@ -18,6 +18,7 @@ import {
 import { StrataError } from '../../base/errors.ts';
 import { formatBytes } from '../../base/format.ts';
 import type { ControlContext } from '../core/context.ts';
+import type { Postgres } from '../metadata/branch-versions.ts';
 import type { EndpointRow, ProjectRow } from '../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { type SizeLimits, sizeLimits, type SizeOptions } from './compute-size.ts';
@@ -28,7 +29,7 @@ import { type SizeLimits, sizeLimits, type SizeOptions } from './compute-size.ts
  */
 async function checkPgSettings<T extends object>(
   context: ControlContext,
-  pgVersion: number,
+  postgres: Postgres,
   settings: T | undefined,
   size?: SizeLimits,
 ): Promise<T | undefined> {
@@ -51,7 +52,7 @@ async function checkPgSettings<T extends object>(
   if (buffers !== undefined) await checkBuffers(context, buffers, size?.autoscaling_limit_min_cu);
   const tooOld = checked[WAKE_FOR_JOBS] && clusterVersionObstacle(context.metadata, JOB_WAKES_CLUSTER_VERSION);
   if (tooOld) throw new StrataError('conflict', `cannot set ${WAKE_FOR_JOBS}, because ${tooOld}`);
-  await context.computeAdmin.checkSettings(pgVersion, checked);
+  await context.computeAdmin.checkSettings(postgres.pg_version, checked, postgres.pg_build);
   return { ...settings, pg_settings: checked };
 }
 
@@ -115,21 +116,21 @@ function textOf(name: string, value: unknown): string {
 /** Validates and normalizes the `pg_settings` in an endpoint's options. `knownSize` is the size that it has so far. */
 export async function withPgSettings<T extends SizeOptions & { readonly settings?: object }>(
   context: ControlContext,
-  pgVersion: number,
+  postgres: Postgres,
   options: T,
   knownSize?: SizeOptions,
 ): Promise<T> {
-  const settings = await checkPgSettings(context, pgVersion, options.settings, sizeLimits(options, knownSize));
+  const settings = await checkPgSettings(context, postgres, options.settings, sizeLimits(options, knownSize));
   return settings === undefined ? options : { ...options, settings };
 }
 
 /** Validates and normalizes the `pg_settings` in a project's default endpoint settings. */
 export async function withDefaultPgSettings<T extends { readonly default_endpoint_settings?: object }>(
   context: ControlContext,
-  pgVersion: number,
+  postgres: Postgres,
   options: T,
 ): Promise<T> {
-  const settings = await checkPgSettings(context, pgVersion, options.default_endpoint_settings);
+  const settings = await checkPgSettings(context, postgres, options.default_endpoint_settings);
   return settings === undefined ? options : { ...options, default_endpoint_settings: settings };
 }
 

@@ -110,8 +110,9 @@ export class FollowRun {
   async inspectContents(): Promise<readonly FollowFinding[]> {
     const { context } = this.#parts;
     const { inspectContents } = await import('../../follow/physical/contents.ts');
-    const major = context.metadata.byId('branches', this.#row.branch_id)!.pg_version;
-    const { findings } = await inspectContents(this.#records.sourceOf(this.#row), major, platformFacts(context));
+    const { pg_version: major, pg_build: pgBuild } = context.metadata.byId('branches', this.#row.branch_id)!;
+    const platform = platformFacts(context, pgBuild);
+    const { findings } = await inspectContents(this.#records.sourceOf(this.#row), major, platform);
     this.contentNotes = findings.map(describeFinding);
     return findings;
   }

@@ -52,6 +52,7 @@ interface Plan {
   readonly copy: NewCopy;
   readonly report: FollowCheck;
   readonly pgVersion: number;
+  readonly pgBuild: string | null;
   /** The libraries to preload. */
   readonly libraries: readonly string[];
 }
@@ -98,11 +99,11 @@ export class Follows {
     if (obstacle !== undefined) throw new StrataError('conflict', `cannot follow a source yet, because ${obstacle}`);
     const { name, restricted = true } = request;
     const asked = await checkRequestOf(request);
-    const { copy, report, pgVersion, libraries } = await this.#plan(asked);
+    const { copy, report, pgVersion, pgBuild, libraries } = await this.#plan(asked);
     const isLogical = copy.method === 'logical';
-    const template = isLogical ? await context.storage.ensureTemplate(pgVersion) : undefined;
+    const template = isLogical ? await context.storage.ensureTemplate(pgVersion, pgBuild) : undefined;
     let row: FollowRow | undefined;
-    const options = { name, pg_version: pgVersion, branch: { name } };
+    const options = { name, pg_version: pgVersion, pg_build: pgBuild, branch: { name } };
     const inserted = await projects.insertWith(
       options,
       'create_timeline',
@@ -183,10 +184,11 @@ export class Follows {
   /** Starts a new copy in the background. `exclusions` replaces the previous ones. */
   copyAgain(projectId: string, exclusions: ExclusionNames | undefined, copyJobs?: number): Promise<Leftover[]> {
     return this.#exclusively(projectId, 'a new copy', async (row, branch) => {
-      const { copy, pgVersion, libraries } = await this.#plan({
+      const { copy, pgVersion, pgBuild, libraries } = await this.#plan({
         source: this.records.sourceOf(row),
         method: row.method,
         pgVersion: row.method === 'logical' ? branch.pg_version : undefined,
+        pgBuild: row.method === 'logical' ? (branch.pg_build ?? undefined) : undefined,
         exclusions: exclusions ?? exclusionNamesOf(row),
       });
       const onSwapped = (swapped: BranchRow): void => {
@@ -194,7 +196,7 @@ export class Follows {
         addLibraries(this.#parts.context.metadata, projectId, libraries);
         this.records.insert(swapped, copy, copyJobs ?? row.copy_jobs);
       };
-      const empty = { pgVersion, database: databaseOf(copy), onSwapped };
+      const empty = { pgVersion, pgBuild, database: databaseOf(copy), onSwapped };
       await this.#withEngineStopped(row, branch, () => replaceTimeline(this.#parts, row, empty));
       return this.reconciler.settle(projectId);
     });
@@ -331,8 +333,9 @@ export class Follows {
     }
     const source = { connection: request.source, label: report.source };
     const pgVersion = report.pg_version!;
-    const libraries = await availableLibraries(this.#parts.context, pgVersion, needed);
-    return { copy: { method: report.method, source, exclusions }, report, pgVersion, libraries };
+    const pgBuild = report.pg_build ?? null;
+    const libraries = await availableLibraries(this.#parts.context, pgVersion, pgBuild, needed);
+    return { copy: { method: report.method, source, exclusions }, report, pgVersion, pgBuild, libraries };
   }
 }
 
@@ -363,7 +366,13 @@ function assertAccepted(notes: readonly string[], acceptedNotes: readonly string
 async function checkRequestOf(request: FollowCheckRequest): Promise<CheckRequest> {
   const { readSourceConnection } = await loadSourceCode();
   const source = readSourceConnection(request.connection_string, request.certificates);
-  return { source, method: request.method, pgVersion: request.pg_version, exclusions: request.exclude ?? {} };
+  return {
+    source,
+    method: request.method,
+    pgVersion: request.pg_version,
+    pgBuild: request.pg_build,
+    exclusions: request.exclude ?? {},
+  };
 }
 
 function databaseOf({ method, source: { connection } }: NewCopy): string {

@@ -13,6 +13,7 @@ import type { BranchParts } from '../branches/branch-parts.ts';
 
 export interface EmptyTimeline {
   readonly pgVersion: number;
+  readonly pgBuild: string | null;
   readonly database: string;
   /** Called in the transaction that swaps the timelines. */
   readonly onSwapped: (branch: BranchRow) => void;
@@ -22,12 +23,12 @@ export interface EmptyTimeline {
 export async function replaceTimeline(parts: BranchParts, follow: FollowRow, empty: EmptyTimeline): Promise<void> {
   const { metadata, storage } = parts.context;
   const branch = metadata.byId('branches', follow.branch_id)!;
-  const { pgVersion } = empty;
+  const { pgVersion, pgBuild } = empty;
   // For the physical method, the engine creates the timeline itself.
-  const ancestor = follow.method === 'logical' ? await storage.ensureTemplate(pgVersion) : undefined;
+  const ancestor = follow.method === 'logical' ? await storage.ensureTemplate(pgVersion, pgBuild) : undefined;
   using scope = parts.branches.temporary.scope('follow');
   const start = ancestor && { ancestor_timeline_id: ancestor.timelineId, ancestor_lsn: ancestor.lsn };
-  let other = scope.insert(branch, { pg_version: pgVersion, ...start });
+  let other = scope.insert(branch, { pg_version: pgVersion, pg_build: pgBuild, ...start });
   if (ancestor !== undefined) {
     const { tenant_id: tenantId } = metadata.byId('projects', branch.project_id)!;
     await storage.createTimeline({ tenantId, timelineId: other.timeline_id, pgVersion, ancestor });
@@ -50,7 +51,7 @@ function swap({ context, catalog, branches }: BranchParts, follow: FollowRow, ot
   const historyOf = (row: BranchRow) => {
     const { timeline_id, ancestor_timeline_id, ancestor_lsn, pg_version, state, inherited_secrets, isolated_lsn } = row;
     const history = { timeline_id, ancestor_timeline_id, ancestor_lsn, pg_version, inherited_secrets, isolated_lsn };
-    return { ...history, state, catalog_is_seen: 0, state_changed_at: at, updated_at: at };
+    return { ...history, pg_build: row.pg_build, state, catalog_is_seen: 0, state_changed_at: at, updated_at: at };
   };
   metadata.update('branches', other.id, { timeline_id: '' });
   metadata.update('branches', branch.id, historyOf(other));

@@ -1,23 +1,34 @@
 /** Tells the check what this platform's Postgres builds offer. */
+import { choosableBuilds, type PgBuildName } from '../../api/settings/pg-builds.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { PlatformFacts } from '../../follow/check/check.ts';
 import type { ControlContext } from '../core/context.ts';
+import { chooseBuild, offeredBuilds } from '../core/pg-builds.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 
 const COLLATIONS_CLUSTER_VERSION = 10;
 
-export function platformFacts({ config, computeAdmin, metadata }: ControlContext): PlatformFacts {
+export function platformFacts(context: ControlContext, pgBuild?: PgBuildName): PlatformFacts {
+  const { config, computeAdmin, metadata } = context;
   return {
+    candidates: async (pgVersion, requested) => {
+      const first = await chooseBuild(context, pgVersion, requested);
+      if (first === null) return [];
+      const others = requested === undefined ? choosableBuilds(await offeredBuilds(context, pgVersion), pgVersion) : [];
+      // A build is not downloaded only to be compared.
+      const names = new Set([first, ...others.filter(({ state }) => state === 'installed').map(({ name }) => name)]);
+      return [...names].map((name) => ({ ...platformFacts(context, name), pgBuild: name }));
+    },
     pgVersions: config.availablePgVersions,
     builds: config.extensionBuilds,
-    extensions: (pgVersion) => computeAdmin.extensions(pgVersion),
+    extensions: (pgVersion) => computeAdmin.extensions(pgVersion, pgBuild),
     icuCollations: async (pgVersion) => {
       const obstacle = clusterVersionObstacle(metadata, COLLATIONS_CLUSTER_VERSION);
-      if (obstacle === undefined) return computeAdmin.icuCollations(pgVersion);
+      if (obstacle === undefined) return computeAdmin.icuCollations(pgVersion, pgBuild);
       throw new StrataError('conflict', `cannot check the source's collations yet, because ${obstacle}`);
     },
     hasLz4: (pgVersion) =>
-      computeAdmin.checkSettings(pgVersion, { default_toast_compression: 'lz4' }).then(
+      computeAdmin.checkSettings(pgVersion, { default_toast_compression: 'lz4' }, pgBuild).then(
         () => true,
         (error: unknown) => (toStrataError(error).code === 'bad-request' ? false : Promise.reject(error)),
       ),

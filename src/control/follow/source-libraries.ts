@@ -11,9 +11,10 @@ import { clusterVersionObstacle } from '../metadata/settings.ts';
 export async function availableLibraries(
   { computeAdmin }: ControlContext,
   pgVersion: number,
+  pgBuild: string | null,
   names: readonly string[],
 ): Promise<string[]> {
-  const available = names.length === 0 ? [] : await computeAdmin.preloadLibraries(pgVersion);
+  const available = names.length === 0 ? [] : await computeAdmin.preloadLibraries(pgVersion, pgBuild);
   return names.filter((name) => available.some((each) => each.name === name));
 }
 

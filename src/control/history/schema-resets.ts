@@ -48,7 +48,12 @@ export async function resetSchema(
     const row = (wanted: string): BranchRow => metadata.byId('branches', wanted)!;
     const { id, timeline_id: timelineId } = metadata.transaction(() => {
       const current = branches.refuseReplaced(branch);
-      const columns = { pg_version: original.pg_version, copies_subscriptions: 0, catalog_is_seen: 1 };
+      const columns = {
+        pg_version: original.pg_version,
+        pg_build: original.pg_build,
+        copies_subscriptions: 0,
+        catalog_is_seen: 1,
+      };
       const staged = scope.insert(current, columns);
       if (areSeparate(metadata, current, branches.refuseReplaced(source))) {
         for (const each of [original, staged]) catalog.isolate(each.id, 'all', () => false);

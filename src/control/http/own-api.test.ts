@@ -65,6 +65,7 @@ test('every route is specified by Neon or Strata, and responds as specified', as
   await api.ok(200, 'GET', `${project}/endpoints/${endpoint.id}/metrics`);
   await api.ok(200, 'GET', `${project}/storage/history`);
   await api.ok(200, 'GET', '/follows');
+  await api.ok(200, 'GET', '/builds');
   await api.ok(200, 'GET', '/database_imports');
   await api.ok(201, 'POST', '/database_imports', { import: { name: 'shop' } });
   await api.ok(200, 'PUT', '/database_imports/import-1/dump?offset=0&size=4', Buffer.from('dump'));

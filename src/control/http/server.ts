@@ -73,6 +73,7 @@ import { registerQuotas } from '../quotas/routes/quota-routes.ts';
 import { registerSignIn } from '../users/routes/sign-in-routes.ts';
 import { registerMergeRequests } from '../merge/routes/request-routes.ts';
 import { registerAnonymizedBranches } from '../masks/routes/neon-routes.ts';
+import { registerBuilds } from '../projects/routes/build-routes.ts';
 
 /** `AjvCompiler` caches one validator compiler per set of options. */
 const compiler = AjvCompiler();
@@ -206,6 +207,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       if (options.databaseImports !== undefined) registerDatabaseImports(api, options.databaseImports);
       registerFollows(api);
       registerExtensions(api);
+      registerBuilds(api);
       registerRestores(api);
       registerUser(api);
       registerProjects(api);

@@ -104,12 +104,22 @@ async function stage(parts: MaskParts, scope: TemporaryScope, copy: Refresh, int
 async function createStaged(parts: MaskParts, scope: TemporaryScope, branch: BranchRow, original: BranchRow) {
   const { metadata, storage } = parts.context;
   const staged = metadata.transaction(() => {
-    const row = scope.insert(branch, { pg_version: original.pg_version, restricted: 0, copies_subscriptions: 0 });
+    const row = scope.insert(branch, {
+      pg_version: original.pg_version,
+      pg_build: original.pg_build,
+      restricted: 0,
+      copies_subscriptions: 0,
+    });
     parts.catalog.isolate(row.id, 'all', () => false);
     return row;
   });
-  const { tenantId, timelineId, pgVersion } = specOf(parts, staged.id);
-  await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor: await storage.ensureTemplate(pgVersion) });
+  const { tenantId, timelineId, pgVersion, pgBuild } = specOf(parts, staged.id);
+  await storage.createTimeline({
+    tenantId,
+    timelineId,
+    pgVersion,
+    ancestor: await storage.ensureTemplate(pgVersion, pgBuild),
+  });
   return staged;
 }
 

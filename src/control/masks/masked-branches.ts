@@ -105,6 +105,7 @@ export class MaskedBranches {
         ...{ id, project_id: project.id, name: options.name ?? id, created_at: at, init_source: 'masked' },
         ...{ timeline_id: timelineId, ancestor_timeline_id: timelineId, ancestor_lsn: 0 },
         pg_version: source.pg_version,
+        pg_build: source.pg_build,
         annotation: JSON.stringify(options.annotation ?? {}),
         ...protectionOf(metadata, options),
         ...expiryAt(options.expires_at, at),

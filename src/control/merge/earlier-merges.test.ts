@@ -35,7 +35,7 @@ function upgraded(context: TestContext, column: string, merges: string) {
   database.close();
   const metadata = Metadata.open(path);
   const create = (id: string, ancestor: string, lsn: number) => {
-    const names = { id, name: id, timeline_id: id, project_id: 'shop', pg_version: 17, created_at: 0 };
+    const names = { id, name: id, timeline_id: id, project_id: 'shop', pg_version: 17, pg_build: null, created_at: 0 };
     const row = newBranchRow({ ...names, ancestor_timeline_id: ancestor, ancestor_lsn: lsn as Lsn });
     metadata.insert('branches', row);
     return row;

@@ -15,18 +15,25 @@ export function startLsnOf(branch: BranchRow): Lsn {
   return branch.upgraded_lsn ?? branch.ancestor_lsn;
 }
 
+/** The Postgres major and the build that run a timeline. They always move together. */
+export type Postgres = Pick<BranchRow, 'pg_version' | 'pg_build'>;
+
+export function postgresOf({ pg_version, pg_build }: Postgres): Postgres {
+  return { pg_version, pg_build };
+}
+
 /** Returns the point in the branch's own timeline at which that timeline leaves its ancestor. */
 export function branchPointOf(branch: BranchRow): BranchPoint {
   return { timelineId: branch.timeline_id, lsn: branch.ancestor_lsn };
 }
 
 /**
- * Sets the project's Postgres version from its default branch. Call it in the transaction that makes a branch the
- * default or gives it another timeline.
+ * Sets the project's Postgres version and build from its default branch. Call it in the transaction that makes a
+ * branch the default or gives it another timeline.
  */
 export function updateProjectVersion(metadata: Metadata, branchId: string): void {
   const branch = metadata.byId('branches', branchId)!;
-  if (branch.is_default === 1) metadata.update('projects', branch.project_id, { pg_version: branch.pg_version });
+  if (branch.is_default === 1) metadata.update('projects', branch.project_id, postgresOf(branch));
 }
 
 /**

@@ -748,4 +748,10 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE endpoints ADD COLUMN next_job_at INTEGER;
   CREATE INDEX endpoints_next_job ON endpoints (next_job_at) WHERE next_job_at IS NOT NULL;
   `,
+  // This migration adds the Postgres build of each branch and project. core/pg-builds.ts fills it in.
+  `
+  ALTER TABLE projects ADD COLUMN pg_build TEXT;
+  ALTER TABLE branches ADD COLUMN pg_build TEXT;
+  CREATE INDEX branches_without_build ON branches (pg_version) WHERE pg_build IS NULL;
+  `,
 ];

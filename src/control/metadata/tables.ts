@@ -56,6 +56,8 @@ interface ProjectsTable {
   readonly name: string;
   /** The Postgres major version of the default branch. */
   readonly pg_version: number;
+  /** The name of the Postgres build (api/settings/pg-builds.ts). Null until it is recorded. */
+  readonly pg_build: string | null;
   /** The project's settings: `ProjectSettingsData` as JSON. */
   readonly settings: string;
   /** The defaults for the project's endpoints: `DefaultEndpointSettings` as JSON. */
@@ -91,9 +93,11 @@ interface BranchesTable {
   readonly ancestor_timeline_id: string;
   readonly ancestor_lsn: number;
   readonly pg_version: number;
+  /** The name of the Postgres build (api/settings/pg-builds.ts). Null until it is recorded. */
+  readonly pg_build: string | null;
   /**
-   * Set if a major upgrade created the timeline: the LSN at which the upgrade is complete. Earlier points belong to the
-   * ancestor.
+   * Set if an upgrade or a change of build created the timeline: the LSN at which that is complete. Earlier points
+   * belong to the ancestor.
    */
   readonly upgraded_lsn: number | null;
   /**

@@ -13,6 +13,7 @@
 import { interruptible } from '../../api/jobs/job.ts';
 import { formatProgress } from '../../base/format.ts';
 import type { ImportProgress } from '../../api/pageserver.ts';
+import { completeBuildAdvice } from '../../api/settings/pg-builds.ts';
 import type { DataImportOptions } from '../../api/v2/imports.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Branches } from '../branches/branches.ts';
@@ -22,6 +23,7 @@ import type { DeletedProjects } from './deleted-projects.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { newImportId } from '../core/ids.ts';
 import { auditAutomaticChange, projectRemoval } from '../audit/automatic-changes.ts';
+import { chooseBuild, knownBuilds } from '../core/pg-builds.ts';
 import type { Projects } from './projects.ts';
 import type { BranchRow, EndpointRow, ImportRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';
 
@@ -77,11 +79,22 @@ export class Imports {
    */
   async begin(options: DataImportOptions): Promise<BegunImport> {
     const { storage, operations, metadata, now } = this.#context;
-    const { pgVersion, notes } = await storage.inspectImport(options.data_directory);
+    const { pgVersion, notes, usesLz4 } = await storage.inspectImport(options.data_directory);
+    // The directory can have values that are compressed with LZ4, which only a scan of all its tables would find.
+    const pgBuild = await chooseBuild(this.#context, pgVersion, options.pg_build, ['icu', 'lz4']);
+    const build = (await knownBuilds(this.#context, pgVersion)).find(({ name }) => name === pgBuild);
+    if (usesLz4 && options.pg_build === undefined && build?.features.includes('lz4') === false) {
+      throw new StrataError(
+        'bad-request',
+        `the directory compresses values with LZ4, which no build of Postgres ${pgVersion} here can read: ` +
+          `${completeBuildAdvice(pgVersion)}, or import by connection string (--from)`,
+      );
+    }
     const id = newImportId();
     const inserted = await this.#projects.insertWith(
       {
         pg_version: pgVersion,
+        pg_build: pgBuild,
         ...(options.name === undefined ? {} : { name: options.name }),
         ...(options.role_name === undefined ? {} : { branch: { role_name: options.role_name } }),
       },

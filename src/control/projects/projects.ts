@@ -25,6 +25,8 @@ import type { Endpoints } from '../endpoints/endpoints.ts';
 import { assertDatabaseName, assertRoleName, DEFAULT_DATABASE_NAME, DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
 import { newBranchId, newProjectId, newTenantId, newTimelineId } from '../core/ids.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from '../core/pagination.ts';
+import { chooseBuild } from '../core/pg-builds.ts';
+import { type Postgres, postgresOf } from '../metadata/branch-versions.ts';
 import { matchesSearch } from '../metadata/conditions.ts';
 import { db } from '../metadata/query.ts';
 import type { BranchRow, EndpointRow, ProjectRow } from '../metadata/metadata.ts';
@@ -38,6 +40,7 @@ const DEFAULT_HISTORY_RETENTION_SECONDS = RETENTION_MS.default / 1000;
 export interface ProjectCreateOptions extends SizeOptions {
   readonly name?: string;
   readonly pg_version?: number;
+  readonly pg_build?: string;
   readonly settings?: Readonly<Record<string, unknown>>;
   readonly default_endpoint_settings?: EndpointOptions;
   readonly store_passwords?: boolean;
@@ -173,9 +176,16 @@ export class Projects {
     assertAllowedIps(options.settings?.['allowed_ips']);
     assertRoleName(roleName);
     assertDatabaseName(databaseName);
-    const [template, role] = await Promise.all([storage.ensureTemplate(pgVersion), prepareRole(roleName)]);
+    const pgBuild = await chooseBuild(this.#context, pgVersion, options.pg_build);
+    const [template, role] = await Promise.all([storage.ensureTemplate(pgVersion, pgBuild), prepareRole(roleName)]);
     const begun = this.#context.metadata.transaction(() => {
-      const inserted = this.#insert(options, pgVersion, role, 'create_timeline', template);
+      const inserted = this.#insert(
+        options,
+        { pg_version: pgVersion, pg_build: pgBuild },
+        role,
+        'create_timeline',
+        template,
+      );
       this.#catalog.insertDatabase(inserted.branch.id, databaseName, role.name);
       return inserted;
     });
@@ -196,7 +206,7 @@ export class Projects {
    * databases yet. The callback `also` runs in the same transaction.
    */
   async insertWith(
-    options: ProjectCreateOptions & { readonly pg_version: number },
+    options: Omit<ProjectCreateOptions, 'pg_build'> & Postgres,
     kind: JobKind,
     ancestor: BranchPoint | undefined,
     also: (inserted: InsertedProject & { readonly ownerName: string }) => void,
@@ -206,7 +216,7 @@ export class Projects {
     assertRoleName(roleName);
     const role = await prepareRole(roleName);
     return this.#context.metadata.transaction(() => {
-      const inserted = this.#insert(options, options.pg_version, role, kind, ancestor);
+      const inserted = this.#insert(options, postgresOf(options), role, kind, ancestor);
       also({ ...inserted, ownerName: role.name });
       return inserted;
     });
@@ -217,8 +227,8 @@ export class Projects {
    * its own timeline as its ancestor, with LSN 0 because its starting LSN is not known yet.
    */
   #insert(
-    options: ProjectCreateOptions,
-    pgVersion: number,
+    options: Omit<ProjectCreateOptions, 'pg_build'>,
+    postgres: Postgres,
     role: NewRole,
     kind: JobKind,
     ancestor: BranchPoint | undefined,
@@ -232,7 +242,7 @@ export class Projects {
       id: projectId,
       tenant_id: newTenantId(),
       name: options.name ?? projectId,
-      pg_version: pgVersion,
+      ...postgres,
       settings: settingsJson(options.settings ?? {}),
       default_endpoint_settings: settingsJson(
         changedDefaults(
@@ -261,7 +271,7 @@ export class Projects {
       timeline_id: timelineId,
       ancestor_timeline_id: ancestor?.timelineId ?? timelineId,
       ancestor_lsn: ancestor?.lsn ?? 0,
-      pg_version: pgVersion,
+      ...postgres,
       name: options.branch?.name ?? DEFAULT_BRANCH_NAME,
       is_default: 1,
       // Mark the branch's roles and databases in the metadata as current, so that they need not be read back from

@@ -88,6 +88,7 @@ export const projectCreateFields: Fields = {
     ...computeSize,
     branch: { name: 'served', role_name: 'served', database_name: 'served', annotations: 'served' },
     pg_version: 'served',
+    pg_build: 'served',
     store_passwords: 'served',
     provisioner,
     region_id: 'served', // There is only one region, so any region ID is accepted.
@@ -99,6 +100,7 @@ export const projectUpdateFields: Fields = {
   project: {
     ...projectChanges,
     pg_version: fixed('upgrade the default branch with "strata branches upgrade"'),
+    pg_build: fixed('change it with "strata builds change"'),
     restricted_branching: 'served',
     strict_restriction: 'served',
     store_passwords: fixed('it can be set only when a project is created'),
@@ -146,7 +148,12 @@ export const schemaResetFields: Fields = {
   preserve_under_name: 'served',
 };
 
-export const upgradeFields: Fields = { pg_version: 'served', upgrade_method: 'served', preserve_under_name: 'served' };
+export const upgradeFields: Fields = {
+  pg_version: 'served',
+  pg_build: 'served',
+  upgrade_method: 'served',
+  preserve_under_name: 'served',
+};
 
 export const endpointCreateFields: Fields = {
   endpoint: { branch_id: 'served', region_id: 'served', ...endpointFields },

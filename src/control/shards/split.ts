@@ -109,6 +109,7 @@ function insertShard({ context, catalog, endpoints }: ShardParts, { home, layout
       ancestor_timeline_id: source.branch.timeline_id,
       ancestor_lsn: 0,
       pg_version: home.pg_version,
+      pg_build: home.pg_build,
       parent_id: source.branch.id,
       catalog_is_seen: current.catalog_is_seen,
       inherited_secrets: current.inherited_secrets,

@@ -13,12 +13,13 @@ import { refusePgVersion } from '../projects/projects.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { hasShardHistory } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
+import type { BuildChange } from './build-differences.ts';
 
 /** The first version of a multi-host Strata cluster in which each branch has its own Postgres version. */
 const CLUSTER_VERSION = 6;
 const NAMES_MAX = 10;
 
-export interface Upgrade {
+export interface Upgrade extends BuildChange {
   /** The branch to upgrade in place, or the parent of the new branch. */
   readonly branch: BranchRow;
   readonly from: number;
@@ -27,11 +28,15 @@ export interface Upgrade {
 }
 
 export function rejection(
-  { branch, to }: Pick<Upgrade, 'branch' | 'to'>,
+  { branch, from, to, toBuild, isAskedFor }: Omit<Upgrade, 'method'>,
   reason: string,
   code: 'conflict' | 'bad-request' = 'conflict',
 ): StrataError {
-  return new StrataError(code, `cannot upgrade branch ${branch.name} to Postgres ${to}: ${reason}`);
+  const isBuildChange = from === to && isAskedFor;
+  const action = isBuildChange
+    ? `move branch ${branch.name} to the build ${toBuild}`
+    : `upgrade branch ${branch.name} to Postgres ${to}`;
+  return new StrataError(code, `cannot ${action}: ${reason}`);
 }
 
 /** Chooses between pg_upgrade and dump and restore, from the metadata alone. */
@@ -41,7 +46,10 @@ export function chooseMethod(
   method: UpgradeMethod | undefined,
 ): Upgrade {
   const { branch, from, to } = asked;
-  if (to === from) throw rejection(asked, 'it already has that version', 'bad-request');
+  if (to === from && !asked.isAskedFor) throw rejection(asked, 'it already has that version', 'bad-request');
+  if (method !== undefined && (method === 'reindex') !== (to === from)) {
+    throw rejection(asked, `the method "${method}" does not apply to that; omit the method`, 'bad-request');
+  }
   if (to < from) {
     const nextStep = 'to undo an upgrade, restore the branch from its backup branch';
     throw rejection(asked, `it has Postgres ${from}, and a downgrade is not supported; ${nextStep}`, 'bad-request');
@@ -50,6 +58,7 @@ export function chooseMethod(
   const obstacle = clusterVersionObstacle(metadata, CLUSTER_VERSION);
   if (obstacle !== undefined) throw rejection(asked, obstacle);
   requireAllowed(metadata, branch, 'upgrade_copy');
+  if (to === from) return { ...asked, method: 'reindex' };
   // A major upgrade of a formerly sharded branch needs dump and restore: the new timeline must not inherit history in
   // which other shards had some of the rows.
   const hadShards = hasShardHistory(metadata, branch.timeline_id);
@@ -67,11 +76,11 @@ export async function rejectObstacles(
   upgrade: Upgrade,
   inventory: UpgradeInventory,
 ): Promise<void> {
-  const { branch, from, to } = upgrade;
-  const libraries = await computeAdmin.preloadLibraries(to);
+  const { branch, from, to, fromBuild, toBuild } = upgrade;
+  const libraries = await computeAdmin.preloadLibraries(to, toBuild);
   const { preloadLibraries = [] } = preloadLibrariesOf(metadata.byId('projects', branch.project_id)!);
-  const missingExtensions = async (pgVersion: number): Promise<string[]> => {
-    const available = await computeAdmin.extensions(pgVersion);
+  const missingExtensions = async (pgVersion: number, pgBuild: string | null): Promise<string[]> => {
+    const available = await computeAdmin.extensions(pgVersion, pgBuild);
     const byAdvice = Map.groupBy(
       inventory.extensions.filter(({ name }) => !available.some((each) => each.name === name)),
       ({ name }) => adviceForMissing(name, pgVersion, config.extensionBuilds),
@@ -86,8 +95,8 @@ export async function rejectObstacles(
   const missingLibraries = preloadLibraries.filter((name) => !libraries.some((each) => each.name === name));
   const obstacles = [
     // Check that the old Postgres version has the extensions too, because it needs them to dump the schema.
-    ...(await missingExtensions(from)),
-    ...(await missingExtensions(to)),
+    ...(from === to ? [] : await missingExtensions(from, fromBuild)),
+    ...(await missingExtensions(to, toBuild)),
     ...naming(
       missingLibraries,
       (names) =>
@@ -116,17 +125,18 @@ export async function rejectObstacles(
  */
 async function rejectedSettings(
   computeAdmin: ComputeAdmin,
-  { from, to }: Upgrade,
+  { from, to, fromBuild, toBuild, isStranded }: Upgrade,
   { settings = [] }: UpgradeInventory,
 ): Promise<string[]> {
   const rejected: string[] = [];
   for (const { name, value, holders } of settings) {
-    const accepts = (pgVersion: number): Promise<boolean> =>
-      computeAdmin.checkSettings(pgVersion, { [name]: value }).then(
+    const accepts = (pgVersion: number, pgBuild: string | null): Promise<boolean> =>
+      computeAdmin.checkSettings(pgVersion, { [name]: value }, pgBuild).then(
         () => true,
         (error: unknown) => (toStrataError(error).code === 'bad-request' ? false : Promise.reject(error)),
       );
-    if (!(await accepts(to)) && (await accepts(from))) rejected.push(...holders.map((each) => `${name} of ${each}`));
+    if (!(await accepts(to, toBuild)) && !isStranded && (await accepts(from, fromBuild)))
+      rejected.push(...holders.map((each) => `${name} of ${each}`));
   }
   return rejected;
 }
@@ -150,6 +160,7 @@ export function warningsOf(upgrade: Upgrade, inventory?: UpgradeInventory): stri
   const dump = 'the upgrade uses dump and restore, which copies all data and takes longer than pg_upgrade';
   if (inventory === undefined) return method === 'dump' ? [dump] : [];
   return [
+    ...upgrade.buildWarnings,
     ...(method === 'dump' ? [`${dump}; the branch is unavailable meanwhile`] : []),
     ...naming(
       inventory.unloggedTables,
@@ -172,8 +183,8 @@ export function warningsOf(upgrade: Upgrade, inventory?: UpgradeInventory): stri
  * Returns warnings about role privileges that Postgres 16 and later cannot express
  * (compute/admin/role-administration.ts).
  */
-export function roleWarningsOf({ from }: Upgrade, inventory: UpgradeInventory): string[] {
-  if (from >= 16) return [];
+export function roleWarningsOf({ from, to }: Upgrade, inventory: UpgradeInventory): string[] {
+  if (from >= 16 || from === to) return [];
   return [
     ...naming(
       inventory.membersOfOwners ?? [],

@@ -3,11 +3,13 @@
  * version. It is a temporary branch, so an interrupted upgrade leaves nothing behind.
  *
  * With pg_upgrade, its timeline branches from that point. With dump and restore, it starts from the new version's
- * template, and has no ancestor in the project. Either way, a compute has run on it before it is used.
+ * template, and has no ancestor in the project. For a change of build, it is an ordinary child with
+ * rebuilt indexes. In each case, a compute has run on it before it is used.
  */
 import { interruptible, type Job } from '../../api/jobs/job.ts';
 import type { UpgradeInventory } from '../../api/agent.ts';
 import type { BranchPoint, ComputeSpec } from '../../api/control.ts';
+import { completeBuildAdvice } from '../../api/settings/pg-builds.ts';
 import { recordTransfer } from '../access/lineage.ts';
 import type { Branches } from '../branches/branches.ts';
 import type { ControlContext } from '../core/context.ts';
@@ -15,7 +17,7 @@ import { isProductionHome } from '../core/production.ts';
 import { type Ownership, quotasCovering } from '../quotas/quota-records.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { rejectObstacles, roleWarningsOf, type Upgrade } from './upgrade-plan.ts';
+import { rejection, rejectObstacles, roleWarningsOf, type Upgrade } from './upgrade-plan.ts';
 import type { TemporaryScope } from '../branches/temporary-branches.ts';
 import { branchPointOf } from '../metadata/branch-versions.ts';
 
@@ -83,32 +85,45 @@ export class UpgradedCopies implements Disposable {
 
   /** Tries the major upgrade on the schema alone, without rows, to find errors while the branch is still running. */
   async rehearse(job: Job, point: BranchPoint): Promise<void> {
-    const { to: pgVersion, method } = this.#upgrade;
+    const { to: pgVersion, method, fromBuild, toBuild } = this.#upgrade;
     await job.step('rehearse');
+    if (method === 'reindex') return this.#onNewBuild(point, (spec) => this.#checkBuild(job, spec));
     if (method === 'dump') await this.#dump(job, point, this.#insert(point), false);
-    else await this.#parts.context.storage.upgrades!.check({ pgVersion, ancestor: point, signal: job.signal });
+    else
+      await this.#parts.context.storage.upgrades!.check({
+        pgVersion,
+        fromBuild,
+        toBuild,
+        ancestor: point,
+        signal: job.signal,
+      });
   }
 
   async create(job: Job, point: BranchPoint): Promise<UpgradedCopy> {
     const { metadata, storage, computes, computeAdmin } = this.#parts.context;
-    const { from, method } = this.#upgrade;
+    const { from, method, fromBuild, toBuild, differences } = this.#upgrade;
     const copy = this.#insert(point);
     const spec = this.#specOf(copy);
     const { tenantId, timelineId, pgVersion } = spec;
     await job.step('copy');
     let notes: readonly string[] = [];
     if (method === 'dump') await this.#dump(job, point, copy, true);
+    else if (method === 'reindex') await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor: point });
     else
       ({ notes } = await storage.upgrades!.createTimeline({
         tenantId,
         timelineId,
         pgVersion,
+        fromBuild,
+        toBuild,
         ancestor: point,
         signal: job.signal,
       }));
     await job.step('finish');
     await this.#withCompute(spec, async () => {
-      await computeAdmin.finishUpgrade(spec.endpointId, from, this.#extensions);
+      if (method === 'reindex' || (method === 'pg_upgrade' && differences.losesLz4)) await this.#checkBuild(job, spec);
+      if (method !== 'reindex') await computeAdmin.finishUpgrade(spec.endpointId, from, this.#extensions);
+      else notes = await this.#until(job, spec, computeAdmin.rebuildIndexes(spec.endpointId, differences));
       await computes.suspend(spec.endpointId);
       await storage.endWrites(timelineId);
     });
@@ -121,15 +136,53 @@ export class UpgradedCopies implements Disposable {
     return { id: copy.id, notes };
   }
 
+  /** Describes a branch that cannot start on its own build. */
+  async inventoryOnNewBuild(point: BranchPoint): Promise<UpgradeInventory> {
+    let inventory: UpgradeInventory | undefined;
+    await this.#onNewBuild(point, async ({ endpointId }) => {
+      inventory = await this.#parts.context.computeAdmin.upgradeInventory(endpointId);
+    });
+    return inventory!;
+  }
+
   [Symbol.dispose](): void {
     this.#scope[Symbol.dispose]();
   }
 
+  async #onNewBuild(point: BranchPoint, use: (spec: ComputeSpec) => Promise<void>): Promise<void> {
+    const copy = await this.#parts.branches.createAt(point, this.#scope.reserve());
+    const spec = this.#specOf({ ...copy, pg_build: this.#upgrade.toBuild });
+    await this.#withCompute(spec, () => use(spec));
+  }
+
+  /** Throws if the data of the running compute needs something that its build lacks. */
+  async #checkBuild(job: Job, spec: ComputeSpec): Promise<void> {
+    const { computeAdmin } = this.#parts.context;
+    const { method, differences, to, toBuild } = this.#upgrade;
+    const obstacles = await this.#until(job, spec, computeAdmin.buildObstacles(spec.endpointId, differences));
+    if (obstacles.length === 0) return;
+    const advice = `for a build with ICU and LZ4, ${completeBuildAdvice(to)}`;
+    const reason =
+      method === 'reindex'
+        ? `${obstacles.join('; ')}; remove these uses, or choose another build`
+        : `its build is ${toBuild}, and ${obstacles.join('; ')}; use the method "dump", or ${advice}`;
+    throw rejection(this.#upgrade, reason);
+  }
+
+  /** Waits for work on a compute, and kills the compute if the job is cancelled. */
+  #until<T>(job: Job, { endpointId }: ComputeSpec, work: Promise<T>): Promise<T> {
+    return interruptible(job.signal, work, () => this.#parts.context.computes.kill(endpointId, false));
+  }
+
   #insert(point: BranchPoint): BranchRow {
     const { context, branches } = this.#parts;
-    const { branch, to, method } = this.#upgrade;
+    const { branch, to, toBuild, method } = this.#upgrade;
     const ancestor = method !== 'dump' && { ancestor_timeline_id: point.timelineId, ancestor_lsn: point.lsn };
-    const row = this.#scope.insert(branches.get(branch.project_id, branch.id), { pg_version: to, ...ancestor });
+    const row = this.#scope.insert(branches.get(branch.project_id, branch.id), {
+      pg_version: to,
+      pg_build: toBuild,
+      ...ancestor,
+    });
     if (method === 'dump') recordTransfer(context.metadata, branch.project_id, point, branchPointOf(row));
     return row;
   }
@@ -139,7 +192,7 @@ export class UpgradedCopies implements Disposable {
     const { wakes } = this.#parts.endpoints.lifecycle;
     const to = this.#specOf(copy);
     const { tenantId, timelineId, pgVersion } = to;
-    const ancestor = await storage.ensureTemplate(pgVersion);
+    const ancestor = await storage.ensureTemplate(pgVersion, to.pgBuild);
     await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor });
     try {
       await this.#withSource(point, (from) => {

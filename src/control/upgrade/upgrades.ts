@@ -8,6 +8,8 @@
  *
  * For a new branch, nothing is stopped, and step 4 makes the internal branch visible. A failure or crash before step 4
  * changes nothing, and nothing is resumed.
+ *
+ * A change of build takes the same steps with the method `reindex`, and needs no ANALYZE.
  */
 import { refusal } from '../../api/access/branch-rules.ts';
 import type { Job } from '../../api/jobs/job.ts';
@@ -28,6 +30,7 @@ import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import { chooseMethod, rejection, type Upgrade, warningsOf } from './upgrade-plan.ts';
 import { type CopyParts, UpgradedCopies, type UpgradedCopy } from './upgraded-copies.ts';
 import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
+import { type BuildChange, planBuildChange } from './build-differences.ts';
 
 export interface UpgradeParts extends CopyParts {
   readonly catalog: Catalog;
@@ -50,14 +53,15 @@ export class Upgrades {
   /** Reports what an upgrade of the branch's head would do, without changing anything. */
   async plan(branch: BranchRow, options: UpgradeOptions, isInPlace: boolean): Promise<UpgradeReport> {
     if (isInPlace) requireAllowed(this.#parts.context.metadata, branch, 'upgrade');
-    const upgrade = this.#ofHead(branch, options);
+    const upgrade = this.#ofHead(branch, options, await this.#buildChange(branch, options));
     using copies = new UpgradedCopies(this.#parts, upgrade);
-    return reportOf(upgrade, isInPlace ? await this.#inspect(upgrade, copies) : warningsOf(upgrade), []);
+    const warnings = isInPlace ? await this.#inspect(upgrade, copies) : warningsOf(upgrade);
+    return reportOf(upgrade, warnings, []);
   }
 
   async inPlace(branch: BranchRow, options: UpgradeOptions): Promise<RestoredBranch & Reported> {
     const { branches, context } = this.#parts;
-    const upgrade = this.#ofHead(branch, options);
+    const upgrade = this.#ofHead(branch, options, await this.#buildChange(branch, options));
     branches.refuseNameInUse(branch.project_id, options.preserve_under_name);
     if (this.#running.has(branch.id))
       throw new StrataError('locked', `branch ${branch.name} is already being upgraded`);
@@ -69,7 +73,8 @@ export class Upgrades {
       await copies.rehearse(job, await this.#headOf(branch));
       const { id, notes } = await this.#switch(job, upgrade, copies, options.preserve_under_name);
       const [upgraded, backup] = [branches.get(branch.project_id, branch.id), branches.get(branch.project_id, id)];
-      const report = reportOf(upgrade, warnings, [...notes, ...(await this.#analyze(job, upgraded))]);
+      const analyzed = upgrade.method === 'reindex' ? [] : await this.#analyze(job, upgraded);
+      const report = reportOf(upgrade, warnings, [...notes, ...analyzed]);
       return { branch: upgraded, backup, operationIds: [job.id], upgrade: report };
     };
     const refs = { projectId: branch.project_id, branchId: branch.id };
@@ -97,7 +102,8 @@ export class Upgrades {
     const parent = branches.ready(project.id, options.parent_id ?? branches.defaultBranch(project.id).id);
     const point = await branches.points.find(parent, { lsn: options.parent_lsn, timestamp: options.parent_timestamp });
     if (point.branch.pg_version === to) return undefined;
-    const upgrade = chooseMethod(context, { branch: parent, from: point.branch.pg_version, to }, method);
+    const change = await this.#buildChange(point.branch, { pg_version: to });
+    const upgrade = chooseMethod(context, { ...change, branch: parent, from: point.branch.pg_version, to }, method);
     if (point.branch.follow_method === 'physical') throw refusal('upgrade_copy', 'physical', `branch ${parent.name}`);
     if (!point.isHead) requireAllowed(metadata, point.keeper, 'upgrade_past');
     if (options.init_source === 'schema-only' || options.ids_apart === true) {
@@ -154,9 +160,13 @@ export class Upgrades {
     });
   }
 
-  #ofHead(branch: BranchRow, { pg_version: to, upgrade_method: method }: UpgradeOptions): Upgrade {
+  #buildChange(branch: BranchRow, { pg_version: to, pg_build: pgBuild }: UpgradeOptions): Promise<BuildChange> {
+    return planBuildChange(this.#parts.context, branch, to, pgBuild);
+  }
+
+  #ofHead(branch: BranchRow, { pg_version: to, upgrade_method: method }: UpgradeOptions, change: BuildChange): Upgrade {
     this.#parts.branches.shardLocks.rejectBusy(branch);
-    return chooseMethod(this.#parts.context, { branch, from: branch.pg_version, to }, method);
+    return chooseMethod(this.#parts.context, { ...change, branch, from: branch.pg_version, to }, method);
   }
 
   async #headOf({ timeline_id: timelineId }: BranchRow): Promise<BranchPoint> {
@@ -170,12 +180,14 @@ export class Upgrades {
   async #inspect(upgrade: Upgrade, copies: UpgradedCopies): Promise<string[]> {
     const { context, endpoints } = this.#parts;
     const { metadata, computeAdmin } = context;
-    const { branch, to } = upgrade;
-    const inventory = await endpoints.lifecycle.withAwakeCompute(branch, ({ id }) => computeAdmin.upgradeInventory(id));
+    const { branch, to, toBuild, isStranded } = upgrade;
+    const inventory = isStranded
+      ? await copies.inventoryOnNewBuild(await this.#headOf(branch))
+      : await endpoints.lifecycle.withAwakeCompute(branch, ({ id }) => computeAdmin.upgradeInventory(id));
     await copies.accept(inventory);
     const project = metadata.byId('projects', branch.project_id)!;
     for (const endpoint of endpoints.records.ofBranch(branch.id)) {
-      await computeAdmin.checkSettings(to, endpoints.specs.pgSettings(project, endpoint));
+      await computeAdmin.checkSettings(to, endpoints.specs.pgSettings(project, endpoint), toBuild);
     }
     return warningsOf(upgrade, inventory);
   }
@@ -196,7 +208,7 @@ export class Upgrades {
     const rejectChanged = (): BranchRow => {
       const current = branches.refuseReplaced(branch);
       if (current.timeline_id !== branch.timeline_id) throw rejection(upgrade, 'it was restored meanwhile; try again');
-      return this.#ofHead(current, { pg_version: to, upgrade_method: method }).branch;
+      return this.#ofHead(current, { pg_version: to, upgrade_method: method }, upgrade).branch;
     };
     let [head, copy]: [BranchPoint?, UpgradedCopy?] = [];
     // `prepare` runs once the branch's computes have stopped. It must be idempotent: if an endpoint is created

@@ -24,12 +24,20 @@ export interface CheckRequest {
   readonly method: FollowMethod | undefined;
   /** The branch's Postgres version. Undefined means the source's, or else the oldest later one. */
   readonly pgVersion: number | undefined;
+  /** Undefined means the build that fits the source best. */
+  readonly pgBuild?: string | undefined;
   readonly exclusions: ExclusionNames;
 }
 
 export interface PlatformFacts extends PlatformBuilds {
   readonly builds: readonly PackageBuild[];
   extensions(pgVersion: number): Promise<readonly Extension[]>;
+  /** Returns the facts of each build that the branch could get, the preferred one first. */
+  candidates?(pgVersion: number, requested: string | undefined): Promise<readonly Candidate[]>;
+}
+
+export interface Candidate extends Omit<PlatformFacts, 'candidates'> {
+  readonly pgBuild?: string;
 }
 
 export interface CheckResult {
@@ -54,13 +62,18 @@ export async function checkSource(request: CheckRequest, platform: PlatformFacts
   const leftOut = { ...exclusions, tables: [...exclusions.tables, ...lost] };
   const pgVersion = request.pgVersion ?? platform.pgVersions.toSorted((a, b) => a - b).find((v) => v >= facts.major);
   const findingsOf = {
-    logical: () => logical({ source, facts, exclusions, dependents }, leftOut, pgVersion, platform),
-    physical: () => physical(request, facts, platform),
+    logical: (build: Candidate) => logical({ source, facts, exclusions, dependents }, leftOut, pgVersion, build),
+    physical: (build: Candidate) => physical(request, facts, build),
   };
+  const pgBuilds = new Map<FollowMethod, string | undefined>();
   const asked = request.method === undefined ? (['logical', 'physical'] as const) : [request.method];
   const methods = await Promise.all(
     asked.map(async (method) => {
-      const findings = await findingsOf[method]();
+      const major = method === 'logical' ? pgVersion : facts.major;
+      const isOffered = major !== undefined && major === pgVersion && platform.pgVersions.includes(major);
+      const candidates = isOffered ? await platform.candidates?.(major, request.pgBuild) : undefined;
+      const { pgBuild, findings } = await bestFit(candidates?.length ? candidates : [platform], findingsOf[method]);
+      pgBuilds.set(method, pgBuild);
       const isPossible = findings.every(({ kind }) => kind !== 'obstacle');
       return {
         method,
@@ -71,6 +84,7 @@ export async function checkSource(request: CheckRequest, platform: PlatformFacts
     }),
   );
   const method = methods.find((each) => each.is_possible)?.method;
+  const pgBuild = method && pgBuilds.get(method);
   const tables = followedTables(facts, leftOut).filter(({ isPartitioned }) => !isPartitioned);
   const report = {
     source: sourceLabel(source),
@@ -78,6 +92,7 @@ export async function checkSource(request: CheckRequest, platform: PlatformFacts
     source_pg_version: facts.major,
     table_count: tables.length,
     ...(method !== undefined && { method, pg_version: method === 'logical' ? pgVersion! : facts.major }),
+    ...(pgBuild !== undefined && { pg_build: pgBuild }),
     methods,
     role_sql: dedicatedRoleSql(facts, followedTables(facts, leftOut)),
   };
@@ -86,6 +101,18 @@ export async function checkSource(request: CheckRequest, platform: PlatformFacts
   );
   const libraries = method === 'logical' ? librariesFor(extensions, facts.preloadedLibraries) : [];
   return { report, exclusions, libraries };
+}
+
+/** Returns the first of the builds with the fewest obstacles, and then with the fewest warnings. */
+async function bestFit(builds: readonly Candidate[], check: (build: Candidate) => Promise<readonly FollowFinding[]>) {
+  const results = [];
+  for (const build of builds) {
+    const findings = await check(build);
+    const obstacleCount = findings.filter(({ kind }) => kind === 'obstacle').length;
+    results.push({ pgBuild: build.pgBuild, findings, obstacleCount });
+    if (findings.length === 0) break;
+  }
+  return results.toSorted((a, b) => a.obstacleCount - b.obstacleCount || a.findings.length - b.findings.length)[0]!;
 }
 
 async function factsOf(source: SourceConnection): Promise<SourceFacts> {

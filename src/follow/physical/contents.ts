@@ -5,6 +5,7 @@
 import { DatabaseError } from 'pg';
 import type { IcuCollations } from '../../api/agent.ts';
 import type { FollowFinding, SourceConnection } from '../../api/follow/follower.ts';
+import { completeBuildAdvice } from '../../api/settings/pg-builds.ts';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { isLocaleInstalled } from '../../base/process/locales.ts';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
@@ -116,7 +117,7 @@ function* buildFindings(
   const lz4 = [...new Set(contents.flatMap((each) => each.lz4))].join(', ');
   if (lz4 !== '') {
     const message = `Strata's Postgres ${major} cannot read values that are compressed with LZ4, as by ${lz4}`;
-    const fix = 'use the logical method, or start Strata with --pg-bin-dir and a build that has LZ4';
+    const fix = `use the logical method or, for a build that has LZ4, ${completeBuildAdvice(major)}`;
     yield { kind: 'obstacle', message, fix };
   }
   const missing = list(({ extensions }) => extensions.filter((each) => !installed.some(({ name }) => name === each)));

@@ -6,7 +6,7 @@ import type { CatalogSessions } from '../source/visit.ts';
 const SAMPLE_BYTES = 1024 * 1024;
 const SAMPLING_MS = 3_000;
 
-const DECLARED = `
+export const DECLARED_LZ4 = `
   SELECT 'the setting default_toast_compression' AS place WHERE current_setting('default_toast_compression') = 'lz4'
     OR EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) AS config
       WHERE lower(config) = 'default_toast_compression=lz4')
@@ -25,7 +25,7 @@ const CANDIDATES = `
 
 /** A value keeps its compression after the settings have changed, so this also samples the tables, largest first. */
 export async function findLz4(visit: CatalogSessions): Promise<string[]> {
-  const declared = await visit.read((client) => client.query<{ place: string }>(DECLARED));
+  const declared = await visit.read((client) => client.query<{ place: string }>(DECLARED_LZ4));
   const places = declared.rows.map(({ place }) => place);
   if (places.length > 0) return places;
   const deadlineMs = performance.now() + SAMPLING_MS;

@@ -1,6 +1,6 @@
 /** Reads which collations a source uses, and compares them with the libraries of this platform. */
 import type { IcuCollations } from '../../api/agent.ts';
-import { isLocaleInstalled } from '../../base/process/locales.ts';
+import { isLocaleInstalled, libcVersion } from '../../base/process/locales.ts';
 
 /** A collation, or the default collation of a database. */
 export interface Collation {
@@ -53,18 +53,12 @@ export async function compareCollation(
   if (provider === 'i') {
     const here = await icuCollations();
     const root = here['und-x-icu'];
-    if (root === undefined) return { missing: { what: 'the ICU library', fix: 'use a Postgres build with ICU' } };
+    if (root === undefined)
+      return { missing: { what: 'the ICU library', fix: 'use a build with ICU ("strata builds")' } };
     if (version !== null && Object.values(here).includes(version)) return found;
     return { ...found, differs: `the ICU collator ${version ?? 'of an unknown version'}, and Strata has ${root}` };
   }
   if (provider !== 'c' || SORTS_BY_CODE.test(locales[0]!) || (version ?? undefined) === libcVersion()) return found;
   const there = version === null ? 'a C library of an unknown version' : `glibc ${version}`;
   return { ...found, differs: `${there}, and this machine has ${libcVersion() ?? 'another library'}` };
-}
-
-let libc: { readonly glibcVersionRuntime?: string } | undefined;
-
-function libcVersion(): string | undefined {
-  libc ??= (process.report.getReport() as { header: NonNullable<typeof libc> }).header;
-  return libc.glibcVersionRuntime;
 }

@@ -35,7 +35,6 @@ import { countOrigins } from '../../compute/pgdata/data-directory.ts';
 import {
   isReachableBy,
   type PostgresInstallation,
-  provideInstallation,
   reachableInstallation,
   unprivilegedUser,
   type UnixUser,
@@ -43,6 +42,7 @@ import {
 import { runInEachDatabase } from '../../compute/process/single-user.ts';
 import type { ExportedDirectory } from '../../api/exported-directory.ts';
 import { LsnLease } from '../../compute/pgdata/lsn-lease.ts';
+import { provideBuildOrFallback } from '../../compute/process/builds.ts';
 import { decodeControlFile } from '../../postgres/control-file.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
@@ -60,6 +60,7 @@ import type { ExportSource } from './export-sources.ts';
 import { releaseSuperuser, vanillaConfiguration } from './vanilla-directory.ts';
 
 export interface BranchExportOptions extends ExportSource {
+  readonly pgBuild?: string | undefined;
   readonly timelineId: string;
   readonly lsn: Lsn;
   /** The directory to export into. It must be empty or not exist. */
@@ -235,9 +236,11 @@ function assertSpace(directory: string, bytes: number): void {
 
 /** Finds the same Postgres binaries that the branch's computes use, and downloads them if this machine lacks them. */
 async function installationFor(job: ExportJob, pgVersion: PgVersion): Promise<PostgresInstallation> {
-  const known = job.file?.installations.find((each) => each.pgVersion === pgVersion && existsSync(each.binDir));
-  const found = known ?? (await provideInstallation({ pgVersion }, () => {}, job.signal));
-  return reachableInstallation({ ...found, pgVersion, tlsClients: 'none' }, job.user, job.runDir);
+  const known = job.file?.installations.find(
+    (each) => each.pgVersion === pgVersion && each.build === (job.pgBuild ?? each.build) && existsSync(each.binDir),
+  );
+  const found = known ?? (await provideBuildOrFallback(pgVersion, job.pgBuild, () => {}, job.signal));
+  return reachableInstallation({ build: found.binDir, ...found, pgVersion, tlsClients: 'none' }, job.user, job.runDir);
 }
 
 /**

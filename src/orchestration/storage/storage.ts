@@ -27,6 +27,7 @@ import type { CommitPoint } from '../../api/row-comparison.ts';
 import { SafekeeperClient, type SafekeeperTimelineStatus, type TimelineIdentity } from '../../api/safekeeper.ts';
 import { addressesOf, type SafekeeperDirectory, type SafekeeperGroups } from '../../api/safekeeper-set.ts';
 import type { BackpressureLimits } from '../../api/settings/backpressure-limits.ts';
+import type { PgBuildName } from '../../api/settings/pg-builds.ts';
 import type { UploadDelay } from '../../api/settings/upload-delay.ts';
 import type { TimelineUpgrades } from '../../api/upgrade/timelines.ts';
 import type { DiskReserve } from '../../base/disk/disk-reserve.ts';
@@ -50,7 +51,7 @@ export interface StorageAdminOptions {
   readonly dataDirectory: string;
   readonly reserve: DiskReserve;
   /** Finds or creates the template for a Postgres version. */
-  readonly provideTemplate: (pgVersion: number) => Promise<BranchPoint>;
+  readonly provideTemplate: (pgVersion: number, pgBuild: PgBuildName) => Promise<BranchPoint>;
   readonly upgrades?: TimelineUpgrades;
   /**
    * Returns the timelines whose WAL was rebuilt after a loss. Rebuilt WAL may begin after the last checkpoint, and a
@@ -83,7 +84,7 @@ export class StorageAdmin implements Storage {
   readonly #retention: RetentionSender;
   /** Safekeeper clients by node ID. */
   readonly #safekeepers = new Map<number, SafekeeperClient>();
-  readonly #templates = new Map<number, Promise<BranchPoint>>();
+  readonly #templates = new Map<string, Promise<BranchPoint>>();
   #loadedFollower: Follower | undefined;
 
   constructor(options: StorageAdminOptions) {
@@ -126,12 +127,13 @@ export class StorageAdmin implements Storage {
     for (const client of this.#safekeepers.values()) client.close();
   }
 
-  ensureTemplate(pgVersion: number): Promise<BranchPoint> {
-    let template = this.#templates.get(pgVersion);
+  ensureTemplate(pgVersion: number, pgBuild: PgBuildName): Promise<BranchPoint> {
+    const key = `${pgVersion} ${pgBuild ?? ''}`;
+    let template = this.#templates.get(key);
     if (template === undefined) {
-      template = this.#options.provideTemplate(pgVersion);
-      this.#templates.set(pgVersion, template);
-      template.catch(() => this.#templates.delete(pgVersion));
+      template = this.#options.provideTemplate(pgVersion, pgBuild);
+      this.#templates.set(key, template);
+      template.catch(() => this.#templates.delete(key));
     }
     return template;
   }

@@ -2,11 +2,13 @@
  * A template is a fresh cluster of one Postgres version, initialized once per platform and imported into the
  * pageserver. Every project's first branch is a branch of a template, so creating a project needs no initdb.
  */
+import { createHash } from 'node:crypto';
 import { chownSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { TEMPLATE_TENANT_ID } from '../../api/cluster/attachments.ts';
 import type { BranchPoint } from '../../api/control.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
+import type { PgBuildName } from '../../api/settings/pg-builds.ts';
 import { StrataError } from '../../base/errors.ts';
 import { ADMIN_DATABASE, connectAdmin, createFirstDatabase } from '../../compute/admin/admin.ts';
 import {
@@ -17,6 +19,7 @@ import {
 } from '../../compute/process/installation.ts';
 import { grantOwnerPrivileges } from '../../compute/admin/owner-privileges.ts';
 import { type Launcher, runProgram } from '../../compute/confinement/launch.ts';
+import { buildId } from '../../compute/process/build-files.ts';
 import { PostgresProcess } from '../../compute/process/postgres-process.ts';
 import { ADMIN_ROLE, encodeSettings } from '../../compute/process/settings.ts';
 import { allocateSharedMemory } from '../../compute/process/shared-memory.ts';
@@ -49,24 +52,25 @@ const CTYPE = 'C.UTF-8';
  *       The timeline IDs of this revision omit its number.
  *   2   LC_CTYPE C.UTF-8
  *   3   project owners' privileges (compute/admin/owner-privileges.ts)
+ *   4   one template for each build, because it records the build's collations
  */
-const TEMPLATE_REVISION = 3;
+const TEMPLATE_REVISION = 4;
 
-/** Returns a template's timeline ID, which encodes the revision and the Postgres version. */
-export function templateTimelineId(pgVersion: number): string {
-  return `${TEMPLATE_REVISION}${pgVersion}`.padStart(32, '0');
+/** Returns a template's timeline ID, which encodes the build, the revision and the Postgres version. */
+export function templateTimelineId(pgVersion: number, pgBuild?: PgBuildName): string {
+  const build = pgBuild && pgBuild !== 'npm' ? createHash('sha256').update(pgBuild).digest('hex').slice(0, 12) : '';
+  return `${build}${TEMPLATE_REVISION}${pgVersion}`.padStart(32, '0');
 }
 
 /**
- * Returns the branch point of the template for a Postgres version, on a single-machine platform. If the pageserver
+ * Returns the branch point of a template, on a single-machine platform. If the pageserver
  * lacks the template, first calls `create`, which must run `importTemplate`.
  */
 export async function provideTemplate(
   pageserver: Pick<PageserverClient, 'timelineStatus'>,
-  pgVersion: number,
+  timelineId: string,
   create: () => Promise<void>,
 ): Promise<BranchPoint> {
-  const timelineId = templateTimelineId(pgVersion);
   const status = await pageserver.timelineStatus(timelineId).catch(async (error: unknown) => {
     if (!(error instanceof StrataError) || error.code !== 'not-found') throw error;
     await create();
@@ -79,15 +83,16 @@ export async function provideTemplate(
 export async function importTemplate(
   pageserver: Pick<PageserverClient, 'importTimeline'>,
   options: TemplateOptions,
+  timelineId = templateTimelineId(options.installation.pgVersion),
 ): Promise<void> {
   const { pgVersion } = options.installation;
-  const timeline = { tenantId: TEMPLATE_TENANT_ID, timelineId: templateTimelineId(pgVersion), pgVersion };
+  const timeline = { tenantId: TEMPLATE_TENANT_ID, timelineId, pgVersion };
   await withFreshCluster(options, (dataDirectory) => pageserver.importTimeline({ ...timeline, dataDirectory }));
 }
 
 /** Creates a cleanly stopped cluster, calls `use` with its data directory, and then removes it. */
 export async function withFreshCluster<T>(options: TemplateOptions, use: (dataDir: string) => Promise<T>): Promise<T> {
-  const workDir = join(options.runDir, `template-${options.installation.pgVersion}`);
+  const workDir = join(options.runDir, `template-${buildId(options.installation)}`);
   rmSync(workDir, { recursive: true, force: true });
   makeDirectoryFor(options.user, workDir);
   try {

@@ -9,12 +9,12 @@
  */
 import { readdir, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
+import { deduplicatesBpchar } from '../../api/settings/pg-builds.ts';
 import type { PostgresInstallation } from '../../compute/process/installation.ts';
 import { saveQuery } from './work-directory.ts';
 
 const PREFIX = 'outdated-indexes-';
 const NAMES_MAX = 10;
-const FIXED_MINORS: Readonly<Record<number, number>> = { 15: 20, 16: 16, 17: 12, 18: 7 };
 
 /**
  * Lists the B-tree indexes on bpchar. Indexes with INCLUDE columns are skipped, because they never use deduplication.
@@ -33,7 +33,7 @@ export function saveOutdatedIndexes(
   old: PostgresInstallation,
   target: PostgresInstallation,
 ): string[] {
-  return !isFixed(old) && isFixed(target) ? [saveQuery(INDEXES, join(workDir, PREFIX))] : [];
+  return deduplicatesBpchar(old) && !deduplicatesBpchar(target) ? [saveQuery(INDEXES, join(workDir, PREFIX))] : [];
 }
 
 export async function outdatedIndexNotes(workDir: string): Promise<string[]> {
@@ -44,8 +44,4 @@ export async function outdatedIndexNotes(workDir: string): Promise<string[]> {
   const more = names.length > NAMES_MAX ? ` and ${names.length - NAMES_MAX} more` : '';
   const list = names.slice(0, NAMES_MAX).join(', ') + more;
   return [`Postgres no longer deduplicates B-tree indexes on char(n) and bpchar columns: REINDEX them (${list})`];
-}
-
-function isFixed({ pgVersion, fullVersion }: PostgresInstallation): boolean {
-  return Number(fullVersion.split('.')[1] ?? 0) >= (FIXED_MINORS[pgVersion] ?? 0);
 }

@@ -14,6 +14,7 @@ import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Basebackup } from '../../api/basebackup.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
+import type { PgBuildName } from '../../api/settings/pg-builds.ts';
 import type {
   NewUpgradedTimeline,
   TimelineUpgrades,
@@ -33,12 +34,12 @@ import { countOrigins } from '../../compute/pgdata/data-directory.ts';
 import type { Confinement } from '../../compute/confinement/confinement.ts';
 import { LsnLease } from '../../compute/pgdata/lsn-lease.ts';
 import {
-  type Installations,
   makeDirectoryFor,
   type PostgresInstallation,
   reachableInstallation,
   type UnixUser,
 } from '../../compute/process/installation.ts';
+import type { Installations } from '../../compute/process/installations.ts';
 import { encodeSettings, hbaFile, replicationLimits, type Settings } from '../../compute/process/settings.ts';
 import { allocateSharedMemory } from '../../compute/process/shared-memory.ts';
 import { runInEachDatabase } from '../../compute/process/single-user.ts';
@@ -150,7 +151,10 @@ export class LocalUpgrades implements TimelineUpgrades {
     const signal = AbortSignal.any([this.#closing.signal, cancelled]);
     const lease = await LsnLease.take(pageserver, ancestor.timelineId, ancestor.lsn, { signal, log, kind: 'export' });
     cleanup.add(() => lease.release());
-    const [old, target] = await Promise.all([this.#programs(from), this.#programs(pgVersion)]);
+    const [old, target] = await Promise.all([
+      this.#programs(from, request.fromBuild),
+      this.#programs(pgVersion, request.toBuild),
+    ]);
     const memory = allocateSharedMemory(sharedMemoryDir, user);
     cleanup.add(memory.release);
     const workDir = createWorkDirectory(runDir, user);
@@ -195,9 +199,9 @@ export class LocalUpgrades implements TimelineUpgrades {
     configure('new');
   }
 
-  async #programs(pgVersion: number): Promise<UpgradePrograms> {
+  async #programs(pgVersion: number, pgBuild: PgBuildName): Promise<UpgradePrograms> {
     const { installations, progress, user, runDir } = this.#options;
-    const server = await installations.of(pgVersion);
+    const server = await installations.of(pgVersion, pgBuild);
     if (hasUpgradePrograms(server.binDir)) return { server, toolsDir: server.binDir };
     const binDir = await providePostgresTools(pgVersion, progress, this.#closing.signal);
     return { server, toolsDir: reachableInstallation({ ...server, binDir }, user, runDir).binDir };

@@ -34,6 +34,7 @@ export interface StoppedCluster {
   readonly recordStartLsn: Lsn;
   readonly pgVersion: PgVersion;
   readonly systemId: bigint;
+  readonly usesLz4: boolean;
   readonly controlFile: ControlFile;
   /** The contents of global/pg_control. */
   readonly controlBytes: Buffer;
@@ -116,6 +117,7 @@ function inspect(dataDir: string): StoppedCluster {
     controlFile,
     controlBytes,
     relationBytes: relationBytes(dataDir),
+    usesLz4: configuredValue(dataDir, 'default_toast_compression').toLowerCase() === 'lz4',
     notes: notesOf(dataDir, controlFile),
   };
 }
@@ -256,22 +258,23 @@ function notesOf(dataDir: string, controlFile: ControlFile): string[] {
   return notes;
 }
 
-/** Returns shared_preload_libraries as set in postgresql.conf and postgresql.auto.conf. */
 function preloadedLibraries(dataDir: string): string[] {
+  return configuredValue(dataDir, 'shared_preload_libraries')
+    .split(',')
+    .map((library) => library.trim())
+    .filter((library) => library !== '');
+}
+
+/** Returns a setting as postgresql.conf and postgresql.auto.conf have it. */
+function configuredValue(dataDir: string, setting: string): string {
+  const pattern = new RegExp(`^\\s*${setting}\\s*=?\\s*('[^']*'|[^\\s#]*)`, 'gim');
   let value = '';
   for (const name of ['postgresql.conf', 'postgresql.auto.conf']) {
     const path = join(dataDir, name);
     if (!exists(path)) continue;
-    for (const [, text] of readFileSync(path, 'utf8').matchAll(
-      /^\s*shared_preload_libraries\s*=?\s*('[^']*'|[^\s#]*)/gim,
-    )) {
-      value = text!.replaceAll("'", '');
-    }
+    for (const [, text] of readFileSync(path, 'utf8').matchAll(pattern)) value = text!.replaceAll("'", '');
   }
-  return value
-    .split(',')
-    .map((library) => library.trim())
-    .filter((library) => library !== '');
+  return value;
 }
 
 function exists(path: string): boolean {

@@ -12,7 +12,6 @@ import { StrataError } from '../../base/errors.ts';
 import { createLog, type Logger } from '../../base/log.ts';
 import type { Cleanup } from '../../base/process/cleanup.ts';
 import {
-  Installations,
   type PostgresInstallation,
   provideInstallation,
   type UnixUser,
@@ -23,6 +22,8 @@ import { type Certificates, openCertificates, withLocalNames } from '../../orche
 import { withConfinementVariables } from '../../api/settings/confinement.ts';
 import type { StartOptions } from '../../api/start-options.ts';
 import { Confinement } from '../../compute/confinement/confinement.ts';
+import { Installations } from '../../compute/process/installations.ts';
+import { provideLocale } from '../../compute/process/provided-locale.ts';
 import { ShimLibrary } from '../../compute/shim/library.ts';
 import { type ListenOptions, loopbackListenError } from '../../proxy/listener.ts';
 import { assertOwnHost } from '../../orchestration/host/api-listener.ts';
@@ -105,6 +106,7 @@ export async function prepareHost(
 ): Promise<Host> {
   const installations = new Installations(defaultInstallation, user, directory.runDir, progress);
   const installation = await installations.of(defaultInstallation.pgVersion);
+  void provideLocale(progress);
   // Do not wait for the shim library here. It may have to be compiled, and the storage services can start without it.
   const shim = ShimLibrary.open(directory.libraryDirs, { installation, user });
   const shimSettled = shim.then(
@@ -117,6 +119,7 @@ export async function prepareHost(
     ...{ libraryDirs: directory.libraryDirs, user, dataDirectory: directory.path },
     hidden: [directory.path, directory.runDir, options.tls?.keyFile ?? []].flat(),
     ownBinDir: options.pgBinDir === undefined ? undefined : installation.binDir,
+    isOwnBuild: (binDir) => installations.isOwn(binDir),
   });
   cleanup.add(() => confinement.close());
   const secrets = loadOrCreateSecrets(directory, undefined, options.kind);

@@ -10,7 +10,15 @@ import { updateShardsOf } from '../../control/metadata/shard-layouts.ts';
 import { describe, type ReconcileContext, shortAncestorOf } from './context.ts';
 
 const HISTORY_COLUMNS = [
-  ...(['timeline_id', 'ancestor_timeline_id', 'ancestor_lsn', 'pg_version', 'upgraded_lsn', 'parent_lsn'] as const),
+  ...([
+    'timeline_id',
+    'ancestor_timeline_id',
+    'ancestor_lsn',
+    'pg_version',
+    'pg_build',
+    'upgraded_lsn',
+    'parent_lsn',
+  ] as const),
   ...(['parent_timestamp_us', 'init_source', 'ids_ahead', 'inherited_secrets', 'isolated_lsn'] as const),
 ];
 

@@ -45,7 +45,14 @@ function recreate({ metadata, timelines, nowMs, warn }: ReconcileContext, row: B
   }
   metadata.update('branches', row.id, {
     ...{ timeline_id: timelineId, ancestor_timeline_id: ancestor.timeline_id, ancestor_lsn: endLsn },
-    ...{ state: 'init', pg_version: ancestor.pg_version, upgraded_lsn: null, catalog_is_seen: 0, restricted },
+    ...{
+      state: 'init',
+      pg_version: ancestor.pg_version,
+      pg_build: ancestor.pg_build,
+      upgraded_lsn: null,
+      catalog_is_seen: 0,
+      restricted,
+    },
     parent_lsn: row.parent_lsn === null ? null : Math.min(row.parent_lsn, endLsn),
     ids_ahead: sequenceOffsetAt(metadata, ancestor, endLsn),
     ...(hasOtherSecrets && { inherited_secrets: 'all', isolated_lsn: 0 }),

@@ -87,8 +87,15 @@ function insertBranch(context: ReconcileContext, timeline: RecoveredTimeline): B
   const { metadata, nowMs } = context;
   const known = metadata.get(db.selectFrom('projects').selectAll().where('tenant_id', '=', timeline.tenantId));
   const project = known ?? insertProject(context, timeline);
+  const ancestor = metadata.get(
+    db
+      .selectFrom('branches')
+      .selectAll()
+      .where('timeline_id', '=', timeline.ancestor?.timelineId ?? ''),
+  );
   const row = newBranchRow({
     ...keptColumns(timeline),
+    pg_build: [ancestor, project].find((each) => each?.pg_version === timeline.pgVersion)?.pg_build ?? null,
     id: newBranchId(),
     project_id: project.id,
     timeline_id: timeline.timelineId,
@@ -106,6 +113,7 @@ function insertProject(context: ReconcileContext, { tenantId, pgVersion }: Recov
     tenant_id: tenantId,
     name: `recovered-${tenantId.slice(0, 8)}`,
     pg_version: pgVersion,
+    pg_build: null,
     settings: '{}',
     default_endpoint_settings: '{}',
     store_passwords: 1,

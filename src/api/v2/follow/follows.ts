@@ -2,7 +2,7 @@
 import type { Static } from 'typebox';
 import { COPY_JOBS_MAX, FOLLOW_METHODS } from '../../follow/follower.ts';
 import { described, enumOf, exactObject, list, map, nullable, record } from '../json-schema.ts';
-import { displayName, shortText } from '../request-values.ts';
+import { buildName, displayName, shortText } from '../request-values.ts';
 import type { RouteTable } from '../route.ts';
 import { amount, bytes, count, flag, lsn, text, time } from '../values.ts';
 
@@ -31,7 +31,7 @@ export type SourceRequest = Static<typeof sourceRequest>;
 const changeRequest = exactObject({ ...sourceFields, copy_jobs: copyJobs });
 export type FollowChange = Static<typeof changeRequest>;
 
-const checkFields = { ...sourceFields, method, pg_version: count, exclude: exclusionNames };
+const checkFields = { ...sourceFields, method, pg_version: count, pg_build: buildName, exclude: exclusionNames };
 const checkRequest = exactObject(checkFields, ['connection_string']);
 export type FollowCheckRequest = Static<typeof checkRequest>;
 
@@ -54,6 +54,7 @@ const check = record(
   {
     method: described(method, 'The method that would be used. Absent if none is possible.'),
     pg_version: count,
+    pg_build: text,
     role_sql: described(list(text), 'The statements that create a dedicated role for following, without a password'),
   },
 );

@@ -53,7 +53,8 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
       assertSizeAllowed(context.metadata, ownership, sizeLimits(each)?.autoscaling_limit_max_cu);
     }
     const pgVersion = branch?.pg_version ?? parent.pg_version;
-    const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, pgVersion, each)));
+    const postgres = pgVersion === parent.pg_version ? parent : { pg_version: pgVersion, pg_build: null };
+    const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, postgres, each)));
     const expiresAt = limitedExpiry(access.key, branch?.expires_at, context.now(), parent.expires_at);
     const options = {
       ...withFormerNames(branch ?? {}, 'branch', { disjoint_sequences: 'ids_apart' }),

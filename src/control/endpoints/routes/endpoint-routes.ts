@@ -41,8 +41,8 @@ export function registerEndpoints({ serve, show, control }: ApiScope): void {
     rejectUnsupportedFields(request.body, endpointCreateFields);
     const project = projects.get(request.params.project);
     request.access.requireOnBranch('branch.manage', project.id, request.body.endpoint.branch_id);
-    const { pg_version: pgVersion } = branches.get(project.id, request.body.endpoint.branch_id);
-    const endpoint = await withPgSettings(context, pgVersion, request.body.endpoint);
+    const postgres = branches.get(project.id, request.body.endpoint.branch_id);
+    const endpoint = await withPgSettings(context, postgres, request.body.endpoint);
     const branch = branches.ready(project.id, endpoint.branch_id);
     if (request.access.key.sandbox_branch_id !== null) assertWithinSandbox(context.metadata, branch);
     assertSizeAllowed(context.metadata, branch, sizeLimits(endpoint)?.autoscaling_limit_max_cu);
@@ -75,7 +75,7 @@ export function registerEndpoints({ serve, show, control }: ApiScope): void {
     }
     const home = homeOf(context.metadata, context.metadata.byId('branches', row.branch_id)!)!;
     assertSizeAllowed(context.metadata, home, sizeLimits(options)?.autoscaling_limit_max_cu);
-    const checked = await withPgSettings(context, home.pg_version, options, row.size_cu === null ? {} : row);
+    const checked = await withPgSettings(context, home, options, row.size_cu === null ? {} : row);
     const change = endpoints.lifecycle.update(project, endpoint, checked);
     if (hasSizeOptions(options)) await endpoints.lifecycle.resize(endpoint);
     if (checked.settings === undefined) return changed(change);

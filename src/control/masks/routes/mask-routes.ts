@@ -83,7 +83,7 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
     }
     const given = acceptRules(metadata, body.rules);
     const source = branches.ready(project.id, sourceId);
-    const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, source.pg_version, each)));
+    const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, source, each)));
     masks.requireSupported(source);
     const state = await headOfSource(control, source);
     const rules = await checkedRules(control, state, await withReference(control, access, state, given));

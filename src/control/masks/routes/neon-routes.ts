@@ -73,7 +73,7 @@ export function registerAnonymizedBranches({ serve, show, control }: ApiScope): 
     }
     rules.forEach(translateRule);
     const source = branches.ready(project.id, sourceId);
-    const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, source.pg_version, each)));
+    const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, source, each)));
     const { id } = metadata.transaction(() => {
       const branch = masks.create(
         project,

@@ -5,6 +5,8 @@
 import { JOBS_DATABASE, WAKE_FOR_JOBS } from '../../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { ControlContext } from '../../core/context.ts';
+import { chooseBuild } from '../../core/pg-builds.ts';
+import type { Postgres } from '../../metadata/branch-versions.ts';
 import { Settings } from '../../metadata/settings.ts';
 import { changeAllowedExtensions } from '../allowed-extensions.ts';
 import { type ProjectUpdateOptions, refusePgVersion } from '../projects.ts';
@@ -20,11 +22,14 @@ export function registerExtensions({ serve, control: { projects, context } }: Ap
     const project = projects.get(params.project);
     const pgVersion = Number(query.pg_version ?? project.pg_version);
     if (pgVersion !== project.pg_version) refusePgVersion(context, pgVersion);
-    return { extensions: await context.computeAdmin.extensions(pgVersion) };
+    const isOwn = pgVersion === project.pg_version && query.pg_build === undefined;
+    const pgBuild = isOwn ? project.pg_build : await chooseBuild(context, pgVersion, query.pg_build);
+    return { extensions: await context.computeAdmin.extensions(pgVersion, pgBuild) };
   });
 
   serve('GET /projects/:project/available_preload_libraries', async ({ params }) => {
-    const libraries = await context.computeAdmin.preloadLibraries(projects.get(params.project).pg_version);
+    const { pg_version: pgVersion, pg_build: pgBuild } = projects.get(params.project);
+    const libraries = await context.computeAdmin.preloadLibraries(pgVersion, pgBuild);
     return {
       libraries: libraries.map(({ name, description, version }) => ({
         library_name: name,
@@ -43,7 +48,7 @@ export function registerExtensions({ serve, control: { projects, context } }: Ap
  */
 export async function checkPreloadLibraries(
   { computeAdmin }: ControlContext,
-  pgVersion: number,
+  { pg_version: pgVersion, pg_build: pgBuild }: Postgres,
   {
     settings,
     default_endpoint_settings: defaults,
@@ -65,7 +70,7 @@ export async function checkPreloadLibraries(
     throw new StrataError('bad-request', `enabled_libraries must be a list of names, not ${JSON.stringify(asked)}`);
   }
   if (asked.length === 0) return;
-  const names = (await computeAdmin.preloadLibraries(pgVersion)).map(({ name }) => name);
+  const names = (await computeAdmin.preloadLibraries(pgVersion, pgBuild)).map(({ name }) => name);
   const missing = asked.find((name) => !names.includes(name as string));
   if (missing === undefined) return;
   throw new StrataError(

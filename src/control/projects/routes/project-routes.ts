@@ -3,6 +3,7 @@ import { QUOTA_FIELDS, readQuota } from '../../../api/settings/quotas.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { db } from '../../metadata/query.ts';
 import type { Control } from '../../control.ts';
+import { chooseBuild } from '../../core/pg-builds.ts';
 import { providePassword } from '../../follow/logins.ts';
 import { withDefaultPgSettings } from '../../endpoints/pg-settings.ts';
 import { checkPreloadLibraries } from './extension-routes.ts';
@@ -14,6 +15,7 @@ import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { ProjectRow } from '../../metadata/metadata.ts';
 import { connectionDetails, defaultBranchId, pageOf } from '../../routes/answers.ts';
+import { refusePgVersion } from '../projects.ts';
 
 const PROJECTS_LIMIT = { default: 10, max: 400 };
 
@@ -45,8 +47,10 @@ export function registerProjects({ serve, show, control }: ApiScope): void {
     rejectUnsupportedFields(body, projectCreateFields);
     const { project } = body;
     const version = project.pg_version ?? context.config.defaultPgVersion;
-    await checkPreloadLibraries(context, version, project);
-    const created = await projects.create(await withDefaultPgSettings(context, version, project));
+    refusePgVersion(context, version);
+    const postgres = { pg_version: version, pg_build: await chooseBuild(context, version, project.pg_build) };
+    await checkPreloadLibraries(context, postgres, project);
+    const created = await projects.create(await withDefaultPgSettings(context, postgres, project));
     return {
       project: shown(created.project),
       connection_uris: connectionDetails(control, created.endpoint, () => created.password),
@@ -98,9 +102,9 @@ export function registerProjects({ serve, show, control }: ApiScope): void {
     const quota = quotaOf(context.metadata, holder);
     const changesQuota = QUOTA_FIELDS.some((field) => (limits[field] ?? quota[field]) !== quota[field]);
     if (changesQuota) request.access.require('platform.manage');
-    const { pg_version: pgVersion } = current.project;
-    await checkPreloadLibraries(context, pgVersion, request.body.project);
-    const asked = await withDefaultPgSettings(context, pgVersion, request.body.project);
+    const postgres = projects.get(current.project.id);
+    await checkPreloadLibraries(context, postgres, request.body.project);
+    const asked = await withDefaultPgSettings(context, postgres, request.body.project);
     const row = await updateProject(control, request.params.project, asked);
     if (changesQuota) await control.endpoints.lifecycle.applyQuota(holder);
     const running = asked.default_endpoint_settings === undefined ? [] : control.endpoints.records.list(row.id);

@@ -24,8 +24,16 @@ export function importMethods({ timelines, receiver, log, repairing }: MethodCon
   return {
     /** Checks a data directory as `importTimeline` would, without changing anything. */
     inspectImport({ dataDirectory }: { dataDirectory: string }): RpcReply {
-      const { pgVersion, systemId, relationBytes, notes } = importable(() => inspectDataDirectory(dataDirectory));
-      const result: ImportableCluster = { pgVersion, systemId: systemId.toString(), relationBytes, notes };
+      const { pgVersion, systemId, relationBytes, notes, usesLz4 } = importable(() =>
+        inspectDataDirectory(dataDirectory),
+      );
+      const result: ImportableCluster = {
+        pgVersion,
+        systemId: systemId.toString(),
+        relationBytes,
+        notes,
+        ...(usesLz4 && { usesLz4 }),
+      };
       return { result };
     },
 

@@ -1,0 +1,187 @@
+/**
+ * The SQL that moves a cluster to another build of Postgres. It runs on the new build, in a copy without clients that
+ * is discarded after a failure. No statement runs a user's code as the superuser: REINDEX runs it as the owner.
+ */
+import { type Client, DatabaseError, escapeIdentifier } from 'pg';
+import type { BuildDifferences } from '../api/agent.ts';
+import { StrataError } from '../base/errors.ts';
+import { withAdminSession } from '../compute/admin/admin-sessions.ts';
+import { ADMIN_DATABASE, type AdminAddress } from '../compute/admin/admin.ts';
+import { DECLARED_LZ4 } from '../follow/physical/lz4.ts';
+import { USED_COLLATIONS, type UsedCollation } from '../follow/source/collations.ts';
+import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
+
+const NAMES_MAX = 10;
+const DEFAULT_COLLATION = 100;
+
+const DATABASES = `SELECT datname AS name, datallowconn AS "isOpen", datlocprovider = 'i' AS "usesIcu"
+  FROM pg_database WHERE datconnlimit <> -2 ORDER BY 1`;
+
+const COMPRESSIBLE = `
+  SELECT c.oid::regclass::text AS name, string_agg(format('pg_column_compression(%I)', attname), ', ') AS methods
+  FROM pg_class AS c JOIN pg_attribute ON attrelid = c.oid
+  WHERE relkind IN ('r', 'm') AND relispopulated AND relpersistence = 'p'
+    AND attlen = -1 AND NOT attisdropped AND attgenerated <> 'v' GROUP BY c.oid ORDER BY 1`;
+
+const C_FUNCTIONS = `SELECT p.oid, probin AS library FROM pg_proc AS p JOIN pg_language AS l ON l.oid = prolang
+  WHERE lanname = 'c' AND p.oid >= ${FIRST_NORMAL_OID} ORDER BY 2, 1`;
+
+/** $1 is true if the ICU library has changed. pg_upgrade records new versions without rebuilding anything. */
+const CHANGED_COLLATIONS = `
+  SELECT oid::int8::text FROM (
+    SELECT oid, collprovider AS provider, collversion AS stored, pg_collation_actual_version(oid) AS actual
+      FROM pg_collation WHERE collprovider IN ('c', 'i')
+    UNION ALL SELECT ${DEFAULT_COLLATION}, datlocprovider, datcollversion, pg_database_collation_actual_version(oid)
+      FROM pg_database WHERE datname = current_database()) AS c
+  WHERE actual IS NOT NULL AND (stored IS DISTINCT FROM actual OR (provider = 'i' AND $1))`;
+
+/**
+ * $1 has the changed collations. indcollation omits those of expressions, of predicates, of the functions that they
+ * call, and of values inside rows, ranges and jsonb. $2 is true if B-tree indexes on bpchar must be rebuilt.
+ */
+const OUTDATED_INDEXES = `
+  WITH used AS (SELECT ${DEFAULT_COLLATION} = ANY ($1::oid[]) OR EXISTS (
+    SELECT FROM pg_attribute WHERE attcollation = ANY ($1) UNION ALL
+    SELECT FROM pg_range WHERE rngcollation = ANY ($1)) AS "isUsed")
+  SELECT indexrelid::regclass::text AS name
+  FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid JOIN pg_am AS am ON am.oid = relam, used
+  WHERE relkind = 'i' AND relpersistence <> 't' AND indisvalid AND indrelid >= ${FIRST_NORMAL_OID} AND (
+    indcollation::oid[] && $1
+    OR EXISTS (SELECT FROM regexp_matches(concat(indexprs, indpred), 'coll(?:id|Oid) (\\d+)', 'g') AS found
+      WHERE found[1]::oid = ANY ($1))
+    OR (cardinality($1) > 0 AND EXISTS (SELECT FROM pg_depend
+      WHERE classid = c.tableoid AND objid = c.oid AND refclassid = 'pg_proc'::regclass))
+    OR ("isUsed" AND EXISTS (SELECT FROM pg_attribute JOIN pg_type AS t ON t.oid = atttypid WHERE attrelid = c.oid
+      AND (t.oid IN ('jsonb'::regtype, 'jsonb[]'::regtype) OR (t.oid >= ${FIRST_NORMAL_OID} AND typtype <> 'e'
+        AND (typtype <> 'b' OR typcategory = 'A')))))
+    OR ($2 AND amname = 'btree' AND indnatts = indnkeyatts
+      AND EXISTS (SELECT FROM pg_opclass WHERE oid = ANY (indclass) AND opcintype = 'bpchar'::regtype)))
+  ORDER BY 1`;
+
+const RANGE_PARTITIONED = `SELECT partrelid::regclass::text AS name FROM pg_partitioned_table
+  WHERE partstrat = 'r' AND partcollation::oid[] && $1::oid[] ORDER BY 1`;
+
+interface Database {
+  readonly name: string;
+  readonly isOpen: boolean;
+  readonly usesIcu: boolean;
+}
+
+/** Returns what the data needs and the running build lacks. */
+export async function findBuildObstacles(address: AdminAddress, differences: BuildDifferences): Promise<string[]> {
+  const obstacles: string[] = [];
+  for (const { name, usesIcu } of (await databasesOf(address)).filter(({ isOpen }) => isOpen)) {
+    if (usesIcu && differences.lacksIcu) obstacles.push(`it lacks ICU, which database ${name} uses`);
+    else {
+      const lacking = await withAdminSession(address, name, (client) => findLacking(client, differences));
+      obstacles.push(...lacking.map((what) => `it lacks ${what} in database ${name}`));
+    }
+  }
+  return obstacles;
+}
+
+/** Rebuilds the indexes that the running build would misread, and records its collation versions. Returns notes. */
+export async function rebuildIndexes(address: AdminAddress, differences: BuildDifferences): Promise<string[]> {
+  const notes: string[] = [];
+  for (const { name, isOpen } of await databasesOf(address)) {
+    // template0 needs the new versions too, because databases are created from it.
+    const allow = (isAllowed: boolean) =>
+      withAdminSession(address, ADMIN_DATABASE, (client) =>
+        client.query(`ALTER DATABASE ${escapeIdentifier(name)} ALLOW_CONNECTIONS ${isAllowed}`),
+      );
+    if (!isOpen) await allow(true);
+    notes.push(...(await withAdminSession(address, name, (client) => rebuildIn(client, name, differences))));
+    if (!isOpen) await allow(false);
+  }
+  return notes;
+}
+
+async function databasesOf(address: AdminAddress): Promise<Database[]> {
+  return (await withAdminSession(address, ADMIN_DATABASE, (client) => client.query<Database>(DATABASES))).rows;
+}
+
+async function findLacking(client: Client, { lacksIcu, losesLz4 }: BuildDifferences): Promise<string[]> {
+  await client.query('SET statement_timeout = 0');
+  const collations = lacksIcu ? (await client.query<UsedCollation>(USED_COLLATIONS)).rows : [];
+  const icu = collations.filter(({ provider }) => provider === 'i').map(({ name }) => name);
+  const lz4 = losesLz4 ? await findLz4(client) : [];
+  return [
+    ...(icu.length > 0 ? [`ICU for the collations ${listed(icu)}`] : []),
+    ...(lz4.length > 0 ? [`LZ4 for ${listed(lz4)}`] : []),
+    ...(await findUnloadable(client)),
+  ];
+}
+
+/** A value keeps its compression after the settings have changed, so this reads every row. */
+async function findLz4(client: Client): Promise<string[]> {
+  try {
+    const places = (await client.query<{ place: string }>(DECLARED_LZ4)).rows.map(({ place }) => place);
+    if (places.length > 0) return places;
+    for (const { name, methods } of (await client.query<{ name: string; methods: string }>(COMPRESSIBLE)).rows) {
+      const { rowCount } = await client.query(`SELECT FROM ONLY ${name} WHERE 'lz4' IN (${methods}) LIMIT 1`);
+      if (rowCount === 1) places.push(`rows of ${name}`);
+    }
+    return places;
+  } catch (error) {
+    if (error instanceof DatabaseError && error.file === 'toast_compression.c') return ['the system catalogs'];
+    throw error;
+  }
+}
+
+/** Postgres' validator loads a function's library and looks up its symbol. */
+async function findUnloadable(client: Client): Promise<string[]> {
+  const failures = new Map<string, string | undefined>();
+  for (const { oid, library } of (await client.query<{ oid: number; library: string }>(C_FUNCTIONS)).rows) {
+    if (failures.has(library)) continue;
+    await client.query('SELECT fmgr_c_validator($1)', [oid]).catch((error: unknown) => {
+      if (!(error instanceof DatabaseError)) throw error;
+      // Other errors come from a library that was loaded, but must be preloaded.
+      failures.set(library, error.file === 'dfmgr.c' ? `a usable ${library} (${error.message})` : undefined);
+    });
+  }
+  return [...failures.values()].filter((failure) => failure !== undefined);
+}
+
+async function rebuildIn(client: Client, database: string, differences: BuildDifferences): Promise<string[]> {
+  const namesOf = async (query: string, ...values: unknown[]): Promise<string[]> =>
+    (await client.query<string[]>({ text: query, values, rowMode: 'array' })).rows.flat();
+  await client.query('SET statement_timeout = 0');
+  const changed = await namesOf(CHANGED_COLLATIONS, differences.changesIcu);
+  const indexes = await namesOf(OUTDATED_INDEXES, changed, differences.changesBpchar);
+  for (const name of indexes) {
+    await client.query(`REINDEX INDEX ${name}`).catch((error: unknown) => {
+      if (!(error instanceof DatabaseError)) throw error;
+      throw new StrataError(
+        'conflict',
+        `could not rebuild index ${name} in database ${database} on the new build (${error.message}): ` +
+          'correct its rows or drop it, and try again',
+      );
+    });
+  }
+  await client.query(
+    `UPDATE pg_collation SET collversion = pg_collation_actual_version(oid)
+      WHERE oid = ANY ($1::oid[]) AND oid <> ${DEFAULT_COLLATION}`,
+    [changed],
+  );
+  // ALTER DATABASE … REFRESH COLLATION VERSION rejects a change from no version. template0 must keep none.
+  if (changed.includes(String(DEFAULT_COLLATION)) && database !== 'template0') {
+    await client.query(`UPDATE pg_database SET datcollversion = pg_database_collation_actual_version(oid)
+      WHERE datname = current_database()`);
+  }
+  await client.query(`SELECT pg_import_system_collations('pg_catalog')`);
+  const partitioned = await namesOf(RANGE_PARTITIONED, changed);
+  return [
+    ...(indexes.length > 0 ? [`rebuilt in database ${database}: ${listed(indexes)}`] : []),
+    ...partitioned.map(
+      (name) =>
+        `table ${name} in database ${database} is partitioned by ranges of text whose order may have changed: ` +
+        'check that each row is within the bounds of its partition',
+    ),
+  ];
+}
+
+function listed(names: readonly string[]): string {
+  return (
+    names.slice(0, NAMES_MAX).join(', ') + (names.length > NAMES_MAX ? ` and ${names.length - NAMES_MAX} more` : '')
+  );
+}

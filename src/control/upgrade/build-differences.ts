@@ -1,0 +1,48 @@
+/** Compares the Postgres builds on the two sides of an upgrade or a change of build. */
+import type { BuildDifferences } from '../../api/agent.ts';
+import { deduplicatesBpchar, minorOf, type PgBuild } from '../../api/settings/pg-builds.ts';
+import type { ControlContext } from '../core/context.ts';
+import { chooseBuild, knownBuilds } from '../core/pg-builds.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
+
+export interface BuildChange {
+  readonly fromBuild: string | null;
+  readonly toBuild: string | null;
+  /** True if the request names the build. */
+  readonly isAskedFor: boolean;
+  /** True if no host has the present build, so that the branch cannot start. */
+  readonly isStranded: boolean;
+  readonly differences: BuildDifferences;
+  readonly buildWarnings: readonly string[];
+}
+
+/** Without a `requested` build, prefers one that has the ICU and the LZ4 of the present build. */
+export async function planBuildChange(
+  context: ControlContext,
+  { pg_version: from, pg_build: fromBuild }: BranchRow,
+  to: number,
+  requested: string | undefined,
+): Promise<BuildChange> {
+  const find = async (pgVersion: number, name: string | null): Promise<PgBuild | undefined> =>
+    (await knownBuilds(context, pgVersion)).find((build) =>
+      name === null ? build.isFallback : build.name === name && build.state !== 'installable',
+    );
+  const before = await find(from, fromBuild);
+  const wanted = (['icu', 'lz4'] as const).filter((feature) => before?.features.includes(feature));
+  const toBuild = await chooseBuild(context, to, requested, wanted);
+  const after = await find(to, toBuild);
+  const isEarlier = from === to && before !== undefined && after !== undefined && minorOf(after) < minorOf(before);
+  return {
+    fromBuild,
+    toBuild,
+    isAskedFor: requested !== undefined,
+    isStranded: before === undefined && from === to,
+    differences: {
+      lacksIcu: after?.features.includes('icu') === false,
+      losesLz4: after?.features.includes('lz4') === false && before?.features.includes('lz4') !== false,
+      changesIcu: before === undefined || before.libraries['icu'] !== after?.libraries['icu'],
+      changesBpchar: after !== undefined && !deduplicatesBpchar(after) && (!before || deduplicatesBpchar(before)),
+    },
+    buildWarnings: isEarlier ? [`Postgres ${after.fullVersion} lacks the fixes of ${before.fullVersion}`] : [],
+  };
+}
