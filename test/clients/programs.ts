@@ -12,6 +12,8 @@ export const noPgbench = !isOnPath('pgbench') && 'there is no pgbench: apt insta
 
 export const noHaproxy = !existsSync('/usr/sbin/haproxy') && 'there is no HAProxy: apt install haproxy';
 
+export const noMake = !isOnPath('make') && 'there is no make: apt install make';
+
 export const noGit = !isOnPath('git') && 'there is no git: apt install git';
 
 /** Debian 12's Postgres build, which includes all client programs. */

@@ -62,6 +62,23 @@ export interface InstalledBuild extends PackageBuild {
   readonly needsRestart: boolean;
 }
 
+export interface CompileRequest extends Pick<PackageRequest, 'from' | 'progress' | 'signal'> {
+  /** The absolute path of a PGXS extension's source. */
+  readonly directory: string;
+  readonly pgVersion: number;
+  readonly pgBuild: string | undefined;
+}
+
+export interface CompiledExtension {
+  readonly pgVersion: number;
+  readonly pgBuild: string;
+  readonly extensions: readonly string[];
+  readonly libraries: readonly string[];
+  /** The paths of the client programs that the extension has installed. */
+  readonly programs: readonly string[];
+  readonly location: string;
+}
+
 /** Installs extension packages on this host, with or without a running platform. */
 export interface PackageInstaller {
   /** Lists the installable extension builds for this host's CPU architecture. Their versions are pinned. */
@@ -74,5 +91,6 @@ export interface PackageInstaller {
     request: PackageRequest,
     directory?: string,
   ): Promise<{ directory: string; builds: InstalledBuild[]; notes: string[] }>;
+  compile(request: CompileRequest, directory?: string): Promise<CompiledExtension>;
   download(request: PackageRequest, file: string): Promise<readonly PackageBuild[]>;
 }

@@ -34,6 +34,7 @@ import {
 const FROM_HELP =
   'file, directory or URL of a conda channel to read the packages from ' +
   '(default: STRATA_CONDA_CHANNEL, else conda-forge)';
+import { installSources, type SourceOptions } from './extension-sources.ts';
 
 export type LoadInstaller = () => Promise<PackageInstaller>;
 
@@ -43,17 +44,34 @@ interface PackageOptions extends CommonOptions {
 }
 
 export function installCommand(context: CliContext, loadInstaller: LoadInstaller): Command {
-  const command = platformCommand('install', 'install pgvector or PostGIS on this host', {
-    notes: `
+  const command = platformCommand(
+    'install',
+    "install pgvector or PostGIS on this host, or compile a directory's extension",
+    {
+      notes: `
 pgvector is available immediately. Installing PostGIS restarts the active
 endpoints of the affected major versions, which closes their connections.
+A directory is compiled with PGXS for the project's build of Postgres, and its
+extensions are allowed for all projects.
 In a cluster, run the command on each agent's host.`,
-    examples: ['strata extensions install vector', 'strata extensions install postgis --from extensions.tar'],
-  });
-  return withPackageOptions(command)
+      examples: [
+        'strata extensions install vector',
+        'strata extensions install ./pg_repack',
+        'strata extensions install postgis --from extensions.tar',
+      ],
+    },
+  );
+  return withPackageOptions(command, '; or the path of a directory')
+    .option('--project <project>', 'for a directory: name or ID of the project whose build is used')
+    .option('--pg-build <build>', "for a directory: build of Postgres (default: the project's)")
     .option('--no-restart', 'do not restart endpoints; each can use PostGIS after its next start')
-    .action(async (names: string[], options: PackageOptions & { readonly restart: boolean }) => {
+    .action(async (names: string[], options: PackageOptions & SourceOptions & { readonly restart: boolean }) => {
       const platform = localPlatform(context, options);
+      if (names.some(isSource)) {
+        if (!names.every(isSource)) throw new CliError('install packages and directories with separate commands', 2);
+        const host = { installer: await loadInstaller(), platform };
+        return withRequest(context, names, options, (request) => installSources(context, options, host, request));
+      }
       const branches = platform === undefined ? [] : await inEachProject(platform.api, listBranches);
       const usedPgVersions = branches.map((branch) => branch.pg_version);
       const installer = await loadInstaller();
@@ -133,9 +151,16 @@ export function downloadCommand(context: CliContext, loadInstaller: LoadInstalle
     });
 }
 
-function withPackageOptions(command: Command): Command {
+/** A plain name is a package, unless only a directory has it. */
+function isSource(name: string): boolean {
+  if (name.includes('/') || /^\.\.?$/.test(name)) return true;
+  const isPackage = /^((pg[-_]?)?vector|postgis|pg_upgrade|postgres)$/i.test(name);
+  return !isPackage && statSync(name, { throwIfNoEntry: false })?.isDirectory() === true;
+}
+
+function withPackageOptions(command: Command, otherArguments = ''): Command {
   return command
-    .argument('<packages...>', 'vector, postgis, or pg_upgrade (the programs for major upgrades)')
+    .argument('<packages...>', `vector, postgis, or pg_upgrade (the programs for major upgrades)${otherArguments}`)
     .option(
       '--pg-version <majors>',
       'comma-separated major versions (default: all that the source has; ' +

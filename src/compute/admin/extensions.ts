@@ -3,14 +3,14 @@
  * as trusted, and those listed here. The rest are rejected with a reason. The shim enforces this
  * (shim/privileges/extension.c).
  */
-import { execFileSync } from 'node:child_process';
 import { chmodSync, existsSync, readdirSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
-import { basename, dirname, join } from 'node:path';
+import { basename, join } from 'node:path';
 import type { Extension } from '../../api/settings/extensions.ts';
 import { settingsGrantQuery } from '../../api/settings/library-settings.ts';
 import { EXTENSION_PACKAGES } from '../packages/catalog.ts';
-import { packagePath } from '../packages/directories.ts';
-import { installationEnvironment, type PostgresInstallation } from '../process/installation.ts';
+import { buildId, compiledPath, packagePath } from '../packages/directories.ts';
+import { type BuildFiles, buildFiles } from '../process/build-files.ts';
+import type { PostgresInstallation } from '../process/installation.ts';
 import { OWNER_GROUP } from './admin.ts';
 
 /**
@@ -65,6 +65,8 @@ const NOT_TRUSTED =
 /** The first versions that work without a superuser. Allowing an earlier one has no effect. */
 const FIRST_USABLE: ReadonlyMap<string, string> = new Map([['pg_repack', '1.5.2']]);
 
+const knownFiles = new Map<string, BuildFiles>();
+
 /** Returns the environment variables that tell the shim which extensions to allow. */
 export function extensionsEnvironment(socketDir: string): Readonly<Record<string, string>> {
   return {
@@ -103,12 +105,13 @@ function allowedFileOf(socketDir: string): string {
  * (shim/privileges/installed.c). Project owners may create the main extension of each installed package.
  */
 export function extensionsOf(installation: PostgresInstallation, allowed: readonly string[] = []): Extension[] {
-  const own = controlFilesIn(shareDirectory(installation));
+  const own = controlFilesIn(filesOf(installation).shareDir);
   const packages = EXTENSION_PACKAGES.filter((name) => !own.has(name));
   const added = packages.flatMap((name) => [
     ...controlFilesIn(join(packagePath(name, installation.pgVersion), 'share')),
   ]);
-  return [...new Map([...added, ...own])]
+  const compiled = controlFilesIn(join(compiledPath(buildId(installation)), 'share'));
+  return [...new Map([...added, ...own, ...compiled])]
     .map(([name, path]) => {
       const control = readFileSync(path, 'utf8');
       const valueOf = (key: string): string | undefined =>
@@ -116,7 +119,7 @@ export function extensionsOf(installation: PostgresInstallation, allowed: readon
       const isFree =
         TRUSTED.includes(name) ||
         allowed.includes(name) ||
-        packages.some((each) => each === name) ||
+        (packages.some((each) => each === name) && !compiled.has(name)) ||
         valueOf('trusted') === 'true' ||
         valueOf('superuser') === 'false';
       const version = valueOf('default_version') ?? '';
@@ -125,6 +128,24 @@ export function extensionsOf(installation: PostgresInstallation, allowed: readon
       return { name, version, description, ...(refusal !== undefined && { refusal }) };
     })
     .sort((a, b) => (a.name < b.name ? -1 : 1));
+}
+
+/** Returns the path that the build's servers open for a library, `NAME.so`, or a control file, `NAME.control`. */
+export function findExtensionFile(installation: PostgresInstallation, file: string): string | undefined {
+  const isLibrary = file.endsWith('.so');
+  const inside = (root: string): string => join(root, isLibrary ? 'lib' : 'share/extension', file);
+  const { libDir, shareDir } = filesOf(installation);
+  return [
+    inside(compiledPath(buildId(installation))),
+    isLibrary ? join(libDir, file) : join(shareDir, 'extension', file),
+    ...EXTENSION_PACKAGES.map((name) => inside(packagePath(name, installation.pgVersion))),
+  ].find(existsSync);
+}
+
+/** Caches the answer, because it can take a run of pg_config, and a start must not wait for that. */
+function filesOf(installation: PostgresInstallation): BuildFiles {
+  if (!knownFiles.has(installation.binDir)) knownFiles.set(installation.binDir, buildFiles(installation));
+  return knownFiles.get(installation.binDir)!;
 }
 
 /** Returns the path of each extension's `.control` file in `shareDir`, keyed by extension name. */
@@ -146,18 +167,4 @@ function versionRefusal(name: string, version: string): string | undefined {
 function refusalOf(name: string, requires = ''): string {
   const required = requires.split(',').find((each) => REFUSED[each.trim()] !== undefined);
   return REFUSED[name] ?? (required === undefined ? NOT_TRUSTED : REFUSED[required.trim()]!);
-}
-
-/**
- * Returns the equivalent of `pg_config --sharedir`. Tries the usual locations first, because some builds lack
- * pg_config.
- */
-function shareDirectory(installation: PostgresInstallation): string {
-  const root = dirname(installation.binDir);
-  const found = [join(root, 'share/postgresql'), join(root, 'share')].find((path) =>
-    existsSync(join(path, 'extension')),
-  );
-  if (found !== undefined) return found;
-  const env = installationEnvironment(installation);
-  return execFileSync(join(installation.binDir, 'pg_config'), ['--sharedir'], { env, encoding: 'utf8' }).trim();
 }

@@ -9,6 +9,7 @@ import { isInPod, packagesDirectory } from '../packages/directories.ts';
 import { installBuild } from '../packages/install.ts';
 import { openSource, type Source } from '../packages/source.ts';
 import { defaultPgVersion, isReachableBy, unprivilegedUser } from '../process/installation.ts';
+import { compileExtension } from '../process/pgxs.ts';
 
 export const packageInstaller: PackageInstaller = {
   extensionBuilds,
@@ -16,14 +17,7 @@ export const packageInstaller: PackageInstaller = {
   async install(request, directory = packagesDirectory()) {
     const source = openSource(request.from);
     const builds = request.names.flatMap((name) => selectBuilds(name, request, source));
-    const user = unprivilegedUser();
-    if (user !== undefined && !isReachableBy(user, directory)) {
-      throw new StrataError(
-        'bad-request',
-        `Postgres runs as the user ${user.name}, who cannot read ${directory}: change its permissions, ` +
-          'or start Strata with another STRATA_EXTENSIONS_DIR',
-      );
-    }
+    assertReachable(directory);
     const results = [];
     for (const build of builds) {
       const isNew = await installBuild(build, { ...request, source }, directory);
@@ -37,6 +31,11 @@ export const packageInstaller: PackageInstaller = {
     return { directory, builds: results, notes };
   },
 
+  async compile(request, directory = packagesDirectory()) {
+    assertReachable(directory);
+    return compileExtension(request, directory);
+  },
+
   async download(request, file) {
     const source = openSource(request.from);
     const builds = request.names.flatMap((name) => selectBuilds(name, request, source));
@@ -45,13 +44,24 @@ export const packageInstaller: PackageInstaller = {
   },
 };
 
+function assertReachable(directory: string): void {
+  const user = unprivilegedUser();
+  if (user !== undefined && !isReachableBy(user, directory)) {
+    throw new StrataError(
+      'bad-request',
+      `Postgres runs as the user ${user.name}, who cannot read ${directory}: change its permissions, ` +
+        'or start Strata with another STRATA_EXTENSIONS_DIR',
+    );
+  }
+}
+
 function selectBuilds(wanted: string, { pgVersions, usedPgVersions = [] }: PackageRequest, source: Source): Build[] {
   const name = PACKAGE_NAMES.find((each) => each === wanted.toLowerCase().replace(/^pg[-_]?vector$/, 'vector'));
   if (name === undefined) {
     throw new StrataError(
       'bad-request',
       `there is no package "${wanted}" (available: ${PACKAGE_NAMES.join(', ')}): "strata extensions" lists the ` +
-        'extensions that need no installation, and others need your own Postgres build (--pg-bin-dir)',
+        'extensions that need no installation, and the path of a directory, such as ./NAME, compiles one',
     );
   }
   const builds = buildsOf(name);

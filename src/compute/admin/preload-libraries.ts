@@ -1,8 +1,6 @@
 /**
  * Finds the libraries of a Postgres build that can be preloaded, and sets up what a project owner needs to use them.
  */
-import { existsSync } from 'node:fs';
-import { dirname, join } from 'node:path';
 import type { Client } from 'pg';
 import type { ComputeSpec } from '../../api/control.ts';
 import { settingsGrantQuery } from '../../api/settings/library-settings.ts';
@@ -15,7 +13,7 @@ import {
 } from '../../api/settings/preload-libraries.ts';
 import type { Logger } from '../../base/log.ts';
 import { ADMIN_DATABASE, OWNER_GROUP } from './admin.ts';
-import { extensionsOf } from './extensions.ts';
+import { extensionsOf, findExtensionFile } from './extensions.ts';
 import type { PostgresInstallation } from '../process/installation.ts';
 import type { Settings } from '../process/settings.ts';
 
@@ -118,16 +116,6 @@ export async function createStatementStatistics(
   }
 }
 
-/**
- * Returns the equivalent of `pg_config --pkglibdir`, because some builds lack pg_config. Distributions keep the modules
- * directly in `lib`.
- */
-function moduleDirectory(binDir: string): string {
-  const lib = join(dirname(binDir), 'lib');
-  const own = join(lib, 'postgresql');
-  return existsSync(join(own, 'plpgsql.so')) ? own : lib;
-}
-
 function isDefault(library: string): boolean {
   return PRELOAD_LIBRARIES.some(({ name }) => name === library);
 }
@@ -138,8 +126,8 @@ function preloadable(allowed: readonly string[]): string[] {
   return [...new Set([...PRELOAD_LIBRARIES.map(({ name }) => name), ...added])];
 }
 
-function libraryFile({ binDir }: PostgresInstallation, name: string): string | undefined {
-  return [join(moduleDirectory(binDir), `${name}.so`)].find(existsSync);
+function libraryFile(installation: PostgresInstallation, name: string): string | undefined {
+  return findExtensionFile(installation, `${name}.so`);
 }
 
 function hasLibrary(installation: PostgresInstallation, name: string): boolean {

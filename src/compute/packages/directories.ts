@@ -3,8 +3,10 @@
  *
  *   builds/NAME-MAJOR-HASH/   a complete build, which never changes; running servers may use a replaced one
  *   MAJOR/NAME                a symlink to the build in use; a package is installed if and only if it resolves
+ *   compiled/BUILD            a symlink to builds/compiled-BUILD-RANDOM/, with all that was compiled for that build
  *   partial/, lock            the installation in progress, and the lock that it holds
  */
+import { createHash } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { chmod, mkdir } from 'node:fs/promises';
 import { homedir } from 'node:os';
@@ -28,6 +30,20 @@ export function packagesDirectory(): string {
 
 export function packagePath(name: PackageName, pgVersion: number, directory = packagesDirectory()): string {
   return join(directory, String(pgVersion), name);
+}
+
+/**
+ * Returns an identifier that can be a file name, such as `npm-17`, `distribution-15` or `own-17-1a2b3c4d`. It stays the
+ * same across restarts, minor releases and hosts.
+ */
+export function buildId({ build, pgVersion }: { readonly build: string; readonly pgVersion: number }): string {
+  if (!isAbsolute(build)) return `${build}-${pgVersion}`;
+  return `own-${pgVersion}-${createHash('sha256').update(build).digest('hex').slice(0, 8)}`;
+}
+
+/** The directory with `lib` and `share` of the extensions that were compiled for a build. */
+export function compiledPath(buildId: string, directory = packagesDirectory()): string {
+  return join(directory, 'compiled', buildId);
 }
 
 /**

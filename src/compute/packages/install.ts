@@ -2,10 +2,10 @@
  * Installs a build into the packages directory (directories.ts). The build is unpacked and flushed in `partial/`, then
  * renamed, then linked. After a crash at any step, the package is either installed completely or not visible.
  */
-import { createHash } from 'node:crypto';
+import { createHash, randomBytes } from 'node:crypto';
 import { existsSync, realpathSync } from 'node:fs';
-import { mkdir, open, readdir, rm, symlink } from 'node:fs/promises';
-import { dirname, join, relative } from 'node:path';
+import { cp, mkdir, open, readdir, rm, symlink } from 'node:fs/promises';
+import { basename, dirname, join, relative } from 'node:path';
 import { describeBuild } from '../../api/settings/extensions.ts';
 import { type DirectoryLock, lockDirectory } from '../../base/disk/directory-lock.ts';
 import { renameDurably } from '../../base/disk/durable-file.ts';
@@ -13,7 +13,7 @@ import { StrataError } from '../../base/errors.ts';
 import { formatBytes } from '../../base/format.ts';
 import type { Archive, Build } from './catalog.ts';
 import { unpackArchive } from './conda-archive.ts';
-import { createPublicDirectory, packagePath, packagesDirectory } from './directories.ts';
+import { compiledPath, createPublicDirectory, packagePath, packagesDirectory } from './directories.ts';
 import { openSource, type Source } from './source.ts';
 
 export interface TransferOptions {
@@ -65,6 +65,46 @@ export async function installBuild(
         'check that the directory is writable and has free space, or start Strata with another STRATA_EXTENSIONS_DIR',
       { cause: error },
     );
+  }
+}
+
+/**
+ * Adds directories of files, by their names such as `lib`, to what was compiled for a Postgres build. The result
+ * replaces the earlier state at once, if `verify` accepts its directory.
+ */
+export async function installCompiled(
+  buildId: string,
+  parts: Readonly<Record<string, string>>,
+  verify: (root: string) => Promise<void>,
+  options: TransferOptions,
+  directory: string,
+): Promise<void> {
+  const link = compiledPath(buildId, directory);
+  const nameOf = (random: string): string => `compiled-${buildId}-${random}`;
+  const prefix = join(directory, 'builds', nameOf(randomBytes(6).toString('hex')));
+  const partial = join(directory, 'partial');
+  for (const path of [prefix, link]) await createPublicDirectory(dirname(path));
+  const lock = await waitForLock(directory, options);
+  try {
+    await rm(partial, { recursive: true, force: true });
+    await mkdir(partial);
+    const earlier = existsSync(link) ? realpathSync(link) : undefined;
+    const root = join(partial, 'files');
+    if (earlier !== undefined) await cp(earlier, root, { recursive: true });
+    for (const [name, path] of Object.entries(parts))
+      if (existsSync(path)) await cp(path, join(root, name), { recursive: true, dereference: true });
+    await sealTree(partial, options.signal);
+    await verify(root);
+    await renameDurably(root, prefix);
+    await symlink(relative(dirname(link), prefix), root);
+    await renameDurably(root, link);
+    // Keep the previous state, in which a server may just be looking up a file.
+    const kept = [basename(prefix), basename(earlier ?? '')];
+    for (const name of await readdir(dirname(prefix)))
+      if (name === nameOf(name.slice(-12)) && !kept.includes(name))
+        await rm(join(dirname(prefix), name), { recursive: true });
+  } finally {
+    await rm(partial, { recursive: true, force: true }).finally(() => lock.release());
   }
 }
 

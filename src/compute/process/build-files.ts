@@ -1,8 +1,7 @@
-/** The identity and the directories of a Postgres build, for code that adds files to it or compiles against it. */
+/** The directories of a Postgres build, for code that adds files to it or compiles against it. */
 import { execFileSync } from 'node:child_process';
-import { createHash } from 'node:crypto';
 import { existsSync } from 'node:fs';
-import { dirname, isAbsolute, join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { installationEnvironment, type PostgresInstallation } from './installation.ts';
 
 export interface BuildFiles {
@@ -12,15 +11,6 @@ export interface BuildFiles {
   readonly libDir: string;
   /** `pg_config --sharedir`, which contains `extension`. */
   readonly shareDir: string;
-}
-
-/**
- * Returns an identifier that can be a file name, such as `npm-17`, `distribution-15` or `own-17-1a2b3c4d`. It stays the
- * same across restarts, minor releases and hosts.
- */
-export function buildId({ build, pgVersion }: Pick<PostgresInstallation, 'build' | 'pgVersion'>): string {
-  if (!isAbsolute(build)) return `${build}-${pgVersion}`;
-  return `own-${pgVersion}-${createHash('sha256').update(build).digest('hex').slice(0, 8)}`;
 }
 
 /** Tries the usual locations first, because some builds lack pg_config. */

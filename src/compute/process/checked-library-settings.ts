@@ -4,7 +4,7 @@ import type { PgSettings } from '../../api/settings/endpoint-settings.ts';
 import { type LibrarySetting, settingRisk } from '../../api/settings/library-settings.ts';
 import { StrataError } from '../../base/errors.ts';
 import { type ScratchHost, withScratchCluster } from './scratch-cluster.ts';
-import { runSingleUser, type SingleUserOptions } from './single-user.ts';
+import { preloading, runSingleUser, type SingleUserOptions } from './single-user.ts';
 
 const DEFINED = `SELECT encode(convert_to(json_build_object('name', lower(name), 'vartype', vartype,
     'description', concat_ws(' ', short_desc, extra_desc))::text, 'UTF8'), 'hex') AS setting
@@ -49,10 +49,6 @@ function unknownSetting(name: string): StrataError {
     `${name} cannot be set for an endpoint, because no allowed library defines it. Allow its extension with ` +
       `"strata extensions allow", or set a parameter of your application with ALTER DATABASE … SET ${name} = …`,
   );
-}
-
-function preloading(library: string): Record<string, string> {
-  return { shared_preload_libraries: `"${library.replaceAll('"', '""')}"` };
 }
 
 /** A library that cannot be preloaded defines nothing. */

@@ -30,6 +30,7 @@ import type { TlsClients } from '../../api/wake.ts';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { StrataError } from '../../base/errors.ts';
 import { PG_VERSIONS, type PgVersion } from '../../postgres/version.ts';
+import { buildId, compiledPath } from '../packages/directories.ts';
 import { packagesEnvironment, runtimeDirectories } from '../packages/server-environment.ts';
 import { fetchPackage, findPackage, NPM_RELEASES, packageVersion } from './installation-packages.ts';
 import { providedLocaleDirectory } from './provided-locale.ts';
@@ -236,6 +237,7 @@ export function installationEnvironment(installation: PostgresInstallation): Rea
     ...(LOCPATH === undefined ? {} : { LOCPATH }),
     ...(bringsLibraries ? { LD_LIBRARY_PATH: [lib, ...runtimeDirectories(installation.pgVersion)].join(':') } : {}),
     ...packagesEnvironment(installation.pgVersion),
+    STRATA_COMPILED_DIR: compiledPath(buildId(installation)),
   };
 }
 

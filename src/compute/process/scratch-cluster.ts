@@ -12,7 +12,8 @@ export interface ScratchHost {
   readonly installation: PostgresInstallation;
   readonly user: UnixUser | undefined;
   readonly runDir: string;
-  readonly launcher: Launcher;
+  /** Undefined runs Postgres without confinement. */
+  readonly launcher: Launcher | undefined;
 }
 
 /** Creates the cluster, passes `use` the options for `runSingleUser`, and deletes the cluster. */
@@ -22,7 +23,7 @@ export async function withScratchCluster<T>(
 ): Promise<T> {
   const dataDir = join(runDir, `scratch-${randomBytes(4).toString('hex')}`);
   const signal = AbortSignal.timeout(TIMEOUT_MS);
-  const launch = { launcher, writable: [dataDir] };
+  const launch = launcher && { launcher, writable: [dataDir] };
   makeDirectoryFor(user, dataDir);
   try {
     const args = ['-D', dataDir, '-U', 'postgres', '--auth=reject', '--encoding=UTF8', '--locale=C', '--no-sync'];

@@ -112,6 +112,11 @@ export async function runSingleUser(
   return { values: valuesOf(output), complaints: complaints.match(COMPLAINT_LINE) ?? [] };
 }
 
+/** Returns the settings that make the session preload the library at this path. */
+export function preloading(library: string): Record<string, string> {
+  return { shared_preload_libraries: `"${library.replaceAll('"', '""')}"` };
+}
+
 /** Ends each statement with a semicolon and an empty line, which is the terminator under `postgres --single -j`. */
 function inputOf(statements: readonly string[]): string {
   return statements.map((statement) => `${statement.trim().replace(/;$/, '')};\n\n`).join('');

@@ -19,9 +19,11 @@ static bool begin_retry(const char *name, char **saved)
 {
 	const char *directory = getenv("PROVIDED_LOCPATH");
 	const char *own = getenv("LOCPATH");
-	if (directory == NULL || name == NULL || strstr(name, "en_US.") == NULL) return false;
+	if (directory == NULL || name == NULL || strstr(name, "en_US.") == NULL)
+		return false;
 	*saved = own == NULL ? NULL : strdup(own);
-	if (own != NULL && *saved == NULL) return false;
+	if (own != NULL && *saved == NULL)
+		return false;
 	setenv("LOCPATH", directory, 1);
 	return true;
 }
@@ -41,7 +43,8 @@ EXPORT char *setlocale(int category, const char *name)
 {
 	char *saved;
 	char *result = NEXT(setlocale)(category, name);
-	if (result != NULL || !begin_retry(name, &saved)) return result;
+	if (result != NULL || !begin_retry(name, &saved))
+		return result;
 	result = NEXT(setlocale)(category, name);
 	end_retry(saved);
 	return result;
@@ -51,7 +54,8 @@ EXPORT locale_t newlocale(int mask, const char *name, locale_t base)
 {
 	char *saved;
 	locale_t result = NEXT(newlocale)(mask, name, base);
-	if (result != (locale_t)0 || !begin_retry(name, &saved)) return result;
+	if (result != (locale_t)0 || !begin_retry(name, &saved))
+		return result;
 	result = NEXT(newlocale)(mask, name, base);
 	end_retry(saved);
 	return result;

@@ -19,7 +19,7 @@ import {
 } from '../../compute/process/installation.ts';
 import { grantOwnerPrivileges } from '../../compute/admin/owner-privileges.ts';
 import { type Launcher, runProgram } from '../../compute/confinement/launch.ts';
-import { buildId } from '../../compute/process/build-files.ts';
+import { buildId } from '../../compute/packages/directories.ts';
 import { PostgresProcess } from '../../compute/process/postgres-process.ts';
 import { ADMIN_ROLE, encodeSettings } from '../../compute/process/settings.ts';
 import { allocateSharedMemory } from '../../compute/process/shared-memory.ts';

@@ -5,6 +5,9 @@
  * as soon as it is installed. A build's own extension hides the package of that name. This also works without a page
  * map, as under pg_upgrade.
  *
+ * STRATA_COMPILED_DIR has `lib` and `share` of the extensions that the operator has compiled for this build. Its files
+ * hide the build's own, as "make install" would replace them.
+ *
  * STRATA_PACKAGES_DIR is the package directory of this major (packages/directories.ts). STRATA_PACKAGES has a line
  * NAME=HINT for each package. The hint is added to the error of a statement that needs the package when it is not
  * installed.
@@ -27,15 +30,15 @@
 #define MAX_LISTINGS 8
 #define CONTROL_DIRECTORY "share/extension"
 
-static const char *root;
+static const char *root, *compiled;
 static const char *packages[MAX_PACKAGES], *hints[MAX_PACKAGES];
 static int package_count;
-static char extension_directory[MAXPGPATH + sizeof "/extension"];
+static char share_directory[MAXPGPATH], extension_directory[MAXPGPATH + sizeof "/extension"];
 
 static struct listing {
-	DIR *own;   /* the directory handle that Postgres holds; NULL if this listing slot is free */
-	DIR *added; /* the extension directory of the package that is being listed */
-	int next_package;
+	DIR *own;         /* the directory handle that Postgres holds; NULL if this listing slot is free */
+	DIR *added;       /* the extension directory of the package that is being listed */
+	int next_package; /* -1 stands for the compiled extensions */
 } listings[MAX_LISTINGS];
 
 void installed_load(void)
@@ -44,6 +47,8 @@ void installed_load(void)
 	if (directory == NULL || directory[0] != '/' || names == NULL || names[0] == '\0' || get_share_path == NULL)
 		return;
 	root = strdup(directory);
+	const char *own = getenv("STRATA_COMPILED_DIR");
+	compiled = own == NULL ? NULL : strdup(own);
 	for (char *rest = strdup(names); root != NULL && rest != NULL && package_count < MAX_PACKAGES; package_count++) {
 		char *line = strsep(&rest, "\n");
 		packages[package_count] = strsep(&line, "=");
@@ -60,8 +65,8 @@ static bool knows_directories(void)
 	if (package_count == 0 || pkglib_path[0] == '\0')
 		return false;
 	if (extension_directory[0] == '\0') {
-		get_share_path(my_exec_path, extension_directory);
-		strcat(extension_directory, "/extension");
+		get_share_path(my_exec_path, share_directory);
+		snprintf(extension_directory, sizeof extension_directory, "%s/extension", share_directory);
 	}
 	return true;
 }
@@ -97,11 +102,25 @@ static bool is_directly_in(const char *directory, const char *path)
 	return strncmp(path, directory, length) == 0 && strrchr(path, '/') == path + length;
 }
 
+/* Returns whether a compiled file stands for this path of the build, and stores its path in `found`. */
+static bool find_compiled(const char *path, char *found)
+{
+	size_t length = strlen(share_directory);
+	bool is_library = is_directly_in(pkglib_path, path);
+	if (compiled == NULL || (!is_library && (strncmp(path, share_directory, length) != 0 || path[length] != '/')))
+		return false;
+	return snprintf(found, PATH_MAX, "%s/%s%s", compiled, is_library ? "lib" : "share",
+	                is_library ? strrchr(path, '/') : path + length) < PATH_MAX &&
+	       exists(found);
+}
+
 const char *installed_path(const char *path)
 {
 	static __thread char found[PATH_MAX];
 	if (path == NULL || path[0] != '/' || !knows_directories())
 		return path;
+	if (find_compiled(path, found))
+		return found;
 	bool is_library = is_directly_in(pkglib_path, path);
 	if ((!is_library && !is_directly_in(extension_directory, path)) || exists(path))
 		return path;
@@ -145,12 +164,23 @@ static struct listing *listing_of(const DIR *own)
 
 DIR *installed_opendir(const char *path)
 {
+	char found[PATH_MAX];
+	/* A control file can name a directory of its own for its scripts. */
+	if (knows_directories() && strcmp(path, extension_directory) != 0 && find_compiled(path, found))
+		return real.opendir(found);
 	DIR *own = real.opendir(path);
 	struct listing *slot =
 	    own != NULL && knows_directories() && strcmp(path, extension_directory) == 0 ? listing_of(NULL) : NULL;
 	if (slot != NULL)
-		*slot = (struct listing){.own = own};
+		*slot = (struct listing){.own = own, .next_package = -1};
 	return own;
+}
+
+static bool is_compiled(const char *name)
+{
+	char path[PATH_MAX], found[PATH_MAX];
+	snprintf(path, sizeof path, "%s/%s", extension_directory, name);
+	return find_compiled(path, found);
 }
 
 static struct dirent *next_added(struct listing *listing)
@@ -158,7 +188,7 @@ static struct dirent *next_added(struct listing *listing)
 	for (;;) {
 		if (listing->added != NULL) {
 			for (struct dirent *entry; (entry = real.readdir(listing->added)) != NULL;)
-				if (!is_in_build(entry->d_name, ""))
+				if (!is_in_build(entry->d_name, "") && (listing->next_package == 0 || !is_compiled(entry->d_name)))
 					return entry;
 			real.closedir(listing->added);
 			listing->added = NULL;
@@ -166,7 +196,9 @@ static struct dirent *next_added(struct listing *listing)
 		if (listing->next_package == package_count)
 			return NULL;
 		char path[PATH_MAX];
-		if (find_in_package(packages[listing->next_package++], CONTROL_DIRECTORY, "", path))
+		int index = listing->next_package++;
+		if (index < 0 ? find_compiled(extension_directory, path)
+		              : find_in_package(packages[index], CONTROL_DIRECTORY, "", path))
 			listing->added = real.opendir(path);
 	}
 }
@@ -262,6 +294,6 @@ bool installed_hint(const char *source_file, const char *message_id, const char 
 		snprintf(hint, size,
 		         "The extension is not installed on this host. \"strata extensions\" lists those that are available or "
 		         "can be installed. "
-		         "Others need your own Postgres build (--pg-bin-dir).");
+		         "Others need the distribution's package, or \"strata extensions install DIRECTORY\".");
 	return true;
 }

@@ -1,0 +1,6 @@
+MODULES = sample
+EXTENSION = sample
+DATA = sample--1.0.sql sample--1.0--1.1.sql
+PG_CONFIG = pg_config
+PGXS := $(shell $(PG_CONFIG) --pgxs)
+include $(PGXS)
