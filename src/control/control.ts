@@ -67,7 +67,9 @@ import type { BranchRow, EndpointRow, RoleRow, Metadata } from './metadata/metad
 import { Upgrades } from './upgrade/upgrades.ts';
 import { importAuditFile } from './audit/audit-file.ts';
 import { auditAutomaticChange, projectRemoval } from './audit/automatic-changes.ts';
-import { recordBuilds } from './core/pg-builds.ts';
+import { recordBuilds, trackOwnBuilds } from './core/pg-builds.ts';
+
+const OWN_BUILDS_INTERVAL_MS = 30_000;
 
 export interface ControlOptions {
   /** The metadata database. Closing the control plane does not close it. */
@@ -120,6 +122,7 @@ export class Control implements WakeService {
   readonly masks = new MaskedBranches(this);
   readonly #recoveredShards = new RecoveredShards(this);
   readonly #idleMonitor: IdleMonitor;
+  #ownBuildsDueMs = 0;
   readonly #reclaimer: SpaceReclaimer;
   readonly #priority: ProductionPriority;
   readonly #pastEndpoints: PastEndpoints;
@@ -170,7 +173,11 @@ export class Control implements WakeService {
       'refreshes of masked branches': () => this.masks.look(),
       'alignment of recovered shards': () => this.#recoveredShards.retry(),
       'recording of builds': () => {
-        if (context.config.hasStandbys) context.operations.inBackground('recording of builds', recordBuilds(context));
+        if (!context.config.hasStandbys) return;
+        context.operations.inBackground('recording of builds', recordBuilds(context));
+        if (context.now() < this.#ownBuildsDueMs) return;
+        this.#ownBuildsDueMs = context.now() + OWN_BUILDS_INTERVAL_MS;
+        context.operations.inBackground('tracking of own builds', trackOwnBuilds(context));
       },
       'removal of unused shards': () => this.shards.sweep(),
     });
@@ -202,7 +209,10 @@ export class Control implements WakeService {
     await this.context.computeAdmin.allowExtensions(new Settings(metadata).allowedExtensions);
     ownership?.whileReplaced(() => this.#stopWork());
     if (ownership?.replaced !== undefined) return;
-    if (!this.context.config.hasStandbys) await recordBuilds(this.context);
+    if (!this.context.config.hasStandbys) {
+      await recordBuilds(this.context);
+      await trackOwnBuilds(this.context);
+    }
     await recoverJobs(this);
     await this.#recoveredShards.align();
     // Resend each project's retention period, because a crash may have prevented storage from receiving a change. This

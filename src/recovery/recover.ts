@@ -115,7 +115,7 @@ async function fillDirectory(store: ObjectStore, keys: Keys, request: RecoveryRe
     const stored = await recoverTimelines(store, metadata, state.atMs, acceptsDamage, warn);
     const damage = [...state.damage, ...stored.damage];
     const context = { ...stored, metadata, metadataAtMs: state.atMs, nowMs: Date.now(), warn };
-    const branches = reconcile(context);
+    const branches = reconcile({ ...context, pgBinDir: state.software.pgBinDir });
     moveToNewHost(context);
     const settings = new Settings(metadata);
     await writeIdentity(store, settings.get('object-store-id')!, keys); // The object may be corrupt or missing.

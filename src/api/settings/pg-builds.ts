@@ -61,7 +61,7 @@ export function describeUnavailableBuild(pgVersion: number, name: string): strin
     npm: 'start Strata without STRATA_PG_ROOT',
     image: 'use the container image, or set STRATA_PG_ROOT',
   };
-  const step = Object.hasOwn(steps, name) ? steps[name] : 'start Strata with --pg-bin-dir and its bin directory';
+  const step = Object.hasOwn(steps, name) ? steps[name] : 'restore that directory';
   return (
     `the build ${name} of Postgres ${pgVersion} is not installed: ${step}, ` +
     'or move the branch to another build with "strata builds change"'

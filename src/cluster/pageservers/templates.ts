@@ -17,6 +17,8 @@ import type { ClusterPageservers } from './cluster-pageservers.ts';
  * import the resulting data directory only from its own disk.
  */
 export interface TemplateService {
+  /** Returns `pgBuild` if the host has it, or else the build that `create` would use. Since cluster version 17. */
+  usableBuild(pgVersion: number, pgBuild: string): Promise<string>;
   create(
     pgVersion: number,
     adminPassword: string,
@@ -42,12 +44,24 @@ export async function provideClusterTemplate(
   const known = settings.get(name);
   if (known !== undefined) return JSON.parse(known) as BranchPoint;
   const node = pageservers.up()[0]!;
+  const service = node.invocations.service<TemplateService>('templates');
+  // A template is stored under the build that makes it, so that a build gets its own once the host has it.
+  const usable = pgBuild && (await service.usableBuild(pgVersion, pgBuild));
+  if (usable !== pgBuild) {
+    progress(
+      `${node.name} lacks the build ${pgBuild} of Postgres ${pgVersion}, and initializes projects with ${usable}`,
+    );
+    return provideClusterTemplate(options, pgVersion, usable);
+  }
   progress(`initialising Postgres ${pgVersion} on ${node.name} (first use only)`);
   const client = pageservers.clientOf(node);
   const timelineId = `${TEMPLATE_ID_PREFIX}${randomBytes(8).toString('hex')}`;
-  await node.invocations
-    .service<TemplateService>('templates')
-    .create(pgVersion, adminPassword, (request) => client.importTimeline({ ...request, timelineId }), pgBuild);
+  await service.create(
+    pgVersion,
+    adminPassword,
+    (request) => client.importTimeline({ ...request, timelineId }),
+    pgBuild,
+  );
   const template = { timelineId, lsn: (await client.timelineStatus(timelineId)).lastRecordLsn };
   settings.set(name, JSON.stringify(template));
   return template;

@@ -5,7 +5,7 @@ import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import { type Generations, generationsOver } from '../../api/generations.ts';
 import { addressesOf } from '../../api/safekeeper-set.ts';
 import { toStrataError } from '../../base/errors.ts';
-import { reachableInstallation } from '../../compute/process/installation.ts';
+import { reachableInstallation, supportedVersion } from '../../compute/process/installation.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
 import { BRIEF_RETRY } from '../../object-store/retry.ts';
 import { runPageserver } from '../../pageserver/main.ts';
@@ -95,6 +95,10 @@ function templateService({ directory: { runDir }, user }: Node, { progress, sign
   // directory.
   let previous: Promise<unknown> = Promise.resolve();
   return {
+    usableBuild: async (pgVersion, pgBuild) => {
+      const { fallbackOrigin, locateBuild } = await import('../../compute/process/builds.ts');
+      return locateBuild(supportedVersion(pgVersion), pgBuild)?.build ?? fallbackOrigin();
+    },
     create: (pgVersion, adminPassword, importTimeline, pgBuild) => {
       const created = previous.then(async () => {
         const { importTemplate } = await import('../../orchestration/storage/template.ts');

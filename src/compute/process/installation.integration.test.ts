@@ -75,6 +75,7 @@ test("a platform uses --pg-bin-dir for that build's major version, and npm build
   );
   assert.deepEqual(await installations.of(16), chosen);
   assert.deepEqual(await installations.of(18), all[3]);
+  await assert.rejects(installations.of(16, join(directory, 'gone')), /is not installed.*strata builds change/);
 });
 
 test('a missing, mismatched or unsupported Postgres is rejected with a hint', () => {

@@ -115,8 +115,6 @@ export class Installations {
     if (name === fallbackOrigin()) return provideInstallation({ pgVersion }, this.#progress, this.#closing.signal);
     const found = locateBuild(pgVersion, name);
     if (found !== undefined) return found;
-    // The operator has moved or replaced the own build.
-    if (isAbsolute(name) && this.requested(pgVersion) !== undefined) return this.#chosen;
     throw new StrataError('bad-request', describeUnavailableBuild(pgVersion, name));
   }
 }

@@ -5,11 +5,13 @@ import {
   BUILDS_CLUSTER_VERSION,
   choosableBuilds,
   installCommandOfBuild,
+  minorOf,
   type PgBuild,
 } from '../../api/settings/pg-builds.ts';
 import { StrataError } from '../../base/errors.ts';
+import type { Metadata } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { clusterVersionObstacle, Settings } from '../metadata/settings.ts';
 import type { ControlContext } from './context.ts';
 
 type Context = Pick<ControlContext, 'metadata' | 'computeAdmin'>;
@@ -65,17 +67,62 @@ export async function chooseBuild(
  */
 export async function recordBuilds(context: Context): Promise<void> {
   const { metadata } = context;
-  const unrecorded = db.selectFrom('branches').select('pg_version').distinct().where('pg_build', 'is', null);
-  for (const { pg_version: pgVersion } of metadata.all(unrecorded)) {
+  for (const pgVersion of majorsWithoutBuild(metadata)) {
     const build = (await offeredBuilds(context, pgVersion)).find(({ isFallback }) => isFallback);
-    if (build === undefined) continue;
-    metadata.transaction(() => {
-      for (const table of ['branches', 'projects'] as const) {
-        const rows = db.updateTable(table).where('pg_version', '=', pgVersion).where('pg_build', 'is', null);
-        metadata.run(rows.set({ pg_build: build.name }));
-      }
-    });
+    if (build !== undefined) replaceBuild(metadata, pgVersion, null, build.name);
   }
+}
+
+export function majorsWithoutBuild(metadata: Metadata): number[] {
+  const unrecorded = db.selectFrom('branches').select('pg_version').distinct().where('pg_build', 'is', null);
+  return metadata.all(unrecorded).map((row) => row.pg_version);
+}
+
+export function replaceBuild(metadata: Metadata, pgVersion: number, from: string | null, to: string): void {
+  metadata.transaction(() => {
+    for (const table of ['branches', 'projects'] as const) {
+      const rows = db.updateTable(table).where('pg_version', '=', pgVersion).where('pg_build', 'is', from);
+      metadata.run(rows.set({ pg_build: to }));
+    }
+  });
+}
+
+type BuildFacts = Pick<PgBuild, 'fullVersion' | 'libraries' | 'features'>;
+
+/**
+ * Stores what the operator's own builds contain. If the directory of one is gone, gives its branches the build of
+ * `--pg-bin-dir`, provided that the stored facts show that this build reads their data in the same way.
+ */
+export async function trackOwnBuilds(context: Context & Pick<ControlContext, 'config'>): Promise<void> {
+  const { metadata, config } = context;
+  const settings = new Settings(metadata);
+  const used = [
+    ...metadata.all(db.selectFrom('branches').select(['pg_version', 'pg_build']).distinct()),
+    { pg_version: config.defaultPgVersion, pg_build: config.requestedPgBuild ?? null },
+  ].flatMap(({ pg_version: major, pg_build: name }) => (name !== null && isAbsolute(name) ? { major, name } : []));
+  for (const { major, name } of used) {
+    const builds = await knownBuilds(context, major);
+    const key = `build-${major}-${name}` as const;
+    const [stored, present] = [settings.get(key), builds.find((build) => build.name === name)];
+    if (present !== undefined) {
+      const { fullVersion, libraries, features } = present;
+      const facts = JSON.stringify({ fullVersion, libraries, features } satisfies BuildFacts);
+      if (facts !== stored) settings.set(key, facts);
+      continue;
+    }
+    const next = builds.find((build) => build.isFallback && build.name !== 'npm' && build.name !== 'image');
+    if (stored !== undefined && next !== undefined && canReplace(JSON.parse(stored) as BuildFacts, next)) {
+      replaceBuild(metadata, major, name, next.name);
+    }
+  }
+}
+
+function canReplace(gone: BuildFacts, next: BuildFacts): boolean {
+  return (
+    gone.libraries['icu'] === next.libraries['icu'] &&
+    minorOf(next) >= minorOf(gone) &&
+    (next.features.includes('lz4') || !gone.features.includes('lz4'))
+  );
 }
 
 /** Tells an operator who has given `--pg-bin-dir` about the projects of its major that do not run on it. */

@@ -189,6 +189,7 @@ export class Follows {
         method: row.method,
         pgVersion: row.method === 'logical' ? branch.pg_version : undefined,
         pgBuild: row.method === 'logical' ? (branch.pg_build ?? undefined) : undefined,
+        ...(branch.pg_build !== null && { present: { pgVersion: branch.pg_version, pgBuild: branch.pg_build } }),
         exclusions: exclusions ?? exclusionNamesOf(row),
       });
       const onSwapped = (swapped: BranchRow): void => {

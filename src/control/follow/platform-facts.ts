@@ -3,7 +3,7 @@ import { choosableBuilds, type PgBuildName } from '../../api/settings/pg-builds.
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { PlatformFacts } from '../../follow/check/check.ts';
 import type { ControlContext } from '../core/context.ts';
-import { chooseBuild, offeredBuilds } from '../core/pg-builds.ts';
+import { chooseBuild, knownBuilds, offeredBuilds } from '../core/pg-builds.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 
 const COLLATIONS_CLUSTER_VERSION = 10;
@@ -11,12 +11,15 @@ const COLLATIONS_CLUSTER_VERSION = 10;
 export function platformFacts(context: ControlContext, pgBuild?: PgBuildName): PlatformFacts {
   const { config, computeAdmin, metadata } = context;
   return {
-    candidates: async (pgVersion, requested) => {
+    candidates: async (pgVersion, requested, kept) => {
       const first = await chooseBuild(context, pgVersion, requested);
       if (first === null) return [];
       const others = requested === undefined ? choosableBuilds(await offeredBuilds(context, pgVersion), pgVersion) : [];
       // A build is not downloaded only to be compared.
-      const names = new Set([first, ...others.filter(({ state }) => state === 'installed').map(({ name }) => name)]);
+      const installed = others.filter(({ state }) => state === 'installed').map(({ name }) => name);
+      const known = kept === undefined || requested !== undefined ? [] : await knownBuilds(context, pgVersion);
+      const present = known.filter(({ name, state }) => name === kept && state !== 'installable');
+      const names = new Set([...present.map(({ name }) => name), first, ...installed]);
       return [...names].map((name) => ({ ...platformFacts(context, name), pgBuild: name }));
     },
     pgVersions: config.availablePgVersions,

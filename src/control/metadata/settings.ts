@@ -20,6 +20,7 @@ export type SettingName =
   | 'allowed-extensions'
   | 'audit-retention-days'
   | 'backup-schedule'
+  | `build-${number}-${string}`
   | `cache-groups-${string}`
   | 'cluster-version'
   | 'control-addresses'

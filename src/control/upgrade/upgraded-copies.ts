@@ -123,7 +123,12 @@ export class UpgradedCopies implements Disposable {
     await this.#withCompute(spec, async () => {
       if (method === 'reindex' || (method === 'pg_upgrade' && differences.losesLz4)) await this.#checkBuild(job, spec);
       if (method !== 'reindex') await computeAdmin.finishUpgrade(spec.endpointId, from, this.#extensions);
-      else notes = await this.#until(job, spec, computeAdmin.rebuildIndexes(spec.endpointId, differences));
+      // pg_upgrade reuses index pages, and only names the outdated ones on bpchar. Without a recorded build, the agents
+      // may be too old to rebuild.
+      if (method === 'reindex' || (method === 'pg_upgrade' && differences.changesIcu && toBuild !== null)) {
+        const outdated = { ...differences, changesBpchar: method === 'reindex' && differences.changesBpchar };
+        notes = [...notes, ...(await this.#until(job, spec, computeAdmin.rebuildIndexes(spec.endpointId, outdated)))];
+      }
       await computes.suspend(spec.endpointId);
       await storage.endWrites(timelineId);
     });

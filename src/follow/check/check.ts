@@ -26,6 +26,8 @@ export interface CheckRequest {
   readonly pgVersion: number | undefined;
   /** Undefined means the build that fits the source best. */
   readonly pgBuild?: string | undefined;
+  /** The build of the previous copy. It is kept, unless the major has changed or the build has obstacles. */
+  readonly present?: { readonly pgVersion: number; readonly pgBuild: string };
   readonly exclusions: ExclusionNames;
 }
 
@@ -33,7 +35,7 @@ export interface PlatformFacts extends PlatformBuilds {
   readonly builds: readonly PackageBuild[];
   extensions(pgVersion: number): Promise<readonly Extension[]>;
   /** Returns the facts of each build that the branch could get, the preferred one first. */
-  candidates?(pgVersion: number, requested: string | undefined): Promise<readonly Candidate[]>;
+  candidates?(pgVersion: number, requested: string | undefined, kept?: string): Promise<readonly Candidate[]>;
 }
 
 export interface Candidate extends Omit<PlatformFacts, 'candidates'> {
@@ -71,8 +73,13 @@ export async function checkSource(request: CheckRequest, platform: PlatformFacts
     asked.map(async (method) => {
       const major = method === 'logical' ? pgVersion : facts.major;
       const isOffered = major !== undefined && major === pgVersion && platform.pgVersions.includes(major);
-      const candidates = isOffered ? await platform.candidates?.(major, request.pgBuild) : undefined;
-      const { pgBuild, findings } = await bestFit(candidates?.length ? candidates : [platform], findingsOf[method]);
+      const kept = request.present?.pgVersion === major ? request.present?.pgBuild : undefined;
+      const candidates = isOffered ? await platform.candidates?.(major, request.pgBuild, kept) : undefined;
+      const { pgBuild, findings } = await bestFit(
+        candidates?.length ? candidates : [platform],
+        findingsOf[method],
+        kept,
+      );
       pgBuilds.set(method, pgBuild);
       const isPossible = findings.every(({ kind }) => kind !== 'obstacle');
       return {
@@ -103,14 +110,18 @@ export async function checkSource(request: CheckRequest, platform: PlatformFacts
   return { report, exclusions, libraries };
 }
 
-/** Returns the first of the builds with the fewest obstacles, and then with the fewest warnings. */
-async function bestFit(builds: readonly Candidate[], check: (build: Candidate) => Promise<readonly FollowFinding[]>) {
+/** Returns `kept` if it has no obstacles, or else the first build with the fewest obstacles and then warnings. */
+async function bestFit(
+  builds: readonly Candidate[],
+  check: (build: Candidate) => Promise<readonly FollowFinding[]>,
+  kept: string | undefined,
+) {
   const results = [];
   for (const build of builds) {
     const findings = await check(build);
     const obstacleCount = findings.filter(({ kind }) => kind === 'obstacle').length;
     results.push({ pgBuild: build.pgBuild, findings, obstacleCount });
-    if (findings.length === 0) break;
+    if (findings.length === 0 || (obstacleCount === 0 && build.pgBuild === kept)) break;
   }
   return results.toSorted((a, b) => a.obstacleCount - b.obstacleCount || a.findings.length - b.findings.length)[0]!;
 }

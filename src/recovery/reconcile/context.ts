@@ -25,6 +25,8 @@ export interface ReconcileContext {
   /** The time of the metadata's last change. */
   readonly metadataAtMs: number;
   readonly nowMs: number;
+  /** The previous platform's `--pg-bin-dir`. */
+  readonly pgBinDir?: string | undefined;
   readonly warn: (text: string) => void;
 }
 

@@ -4,6 +4,7 @@ import { World } from '../../../test/harness/fake-world.ts';
 import { shardedShop } from '../../../test/harness/sharded-shop.ts';
 import { noteStarted, recordMerge } from '../../control/branches/merge-records.ts';
 import { db } from '../../control/metadata/query.ts';
+import { templateTimelineId } from '../../orchestration/storage/template.ts';
 import type { RecoveredTimeline } from './context.ts';
 import { reconcile } from './reconcile.ts';
 
@@ -183,4 +184,22 @@ test('a sharded branch returns to before a merge whose outcome is not recorded',
   storage.commit(home.timeline_id, ++world.nowMs * 1000);
   await recover(world);
   assert.equal(world.metadata.byId('branches', home.id)!.ancestor_lsn, lsn);
+});
+
+test("an unknown project gets its template's build, and an unknown child's is reported as uncertain", async () => {
+  await using world = new World();
+  const { stored } = await createProject(world);
+  const add = (id: string, ancestorId: string) =>
+    world.storage.timelines.set(id, {
+      ...stored,
+      tenantId: 'late',
+      ancestor: { timelineId: ancestorId, lsn: stored.head },
+    });
+  add('root', templateTimelineId(17, 'distribution'));
+  add('child', 'root');
+  const [root, child] = (await recover(world)).split('\n').filter((line) => line.includes('newer than the metadata'));
+  assert.doesNotMatch(root!, /uncertain/);
+  assert.match(child!, /build is uncertain, and it gets distribution.*REINDEX DATABASE/);
+  const project = db.selectFrom('projects').select('pg_build').where('tenant_id', '=', 'late');
+  assert.equal(world.metadata.get(project)!.pg_build, 'distribution');
 });

@@ -2,18 +2,26 @@
  * Keeps the data of which the recovered metadata does not know yet, as branches named `recovered-…`. They are
  * restricted and get new passwords, because it is unknown who may read their rows.
  */
+import { resolve } from 'node:path';
 import { TEMPLATE_TENANT_ID } from '../../api/cluster/attachments.ts';
+import type { BranchPoint } from '../../api/control.ts';
+import { BUILD_ORIGINS } from '../../api/settings/pg-builds.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import { newBranchRow } from '../../control/branches/branch-row.ts';
 import { newBranchId, newProjectId } from '../../control/core/ids.ts';
 import { ORDINARY, type Purpose } from '../../control/metadata/kinds/branch-kinds.ts';
 import type { BranchRow, ProjectRow } from '../../control/metadata/metadata.ts';
 import { db } from '../../control/metadata/query.ts';
+import { Settings } from '../../control/metadata/settings.ts';
 import { isInLayout, isShard } from '../../control/metadata/shard-layouts.ts';
+import { templateTimelineId } from '../../orchestration/storage/template.ts';
 import { allBranches, describe, type ReconcileContext, type RecoveredTimeline } from './context.ts';
 
 /** The temporary branches whose timeline a job gives to a user's branch. */
 const SWITCHED_TO: readonly (string | null)[] = ['upgrade', 'fast_forward', 'schema_reset'] satisfies Purpose[];
+
+/** A change of build compares recorded collation versions, which do not show a rebuild that was interrupted. */
+const REINDEX_ADVICE = 'run REINDEX DATABASE in each of its databases';
 
 export function keepUnknownTimelines(context: ReconcileContext): void {
   const { metadata, timelines, warn } = context;
@@ -25,7 +33,14 @@ export function keepUnknownTimelines(context: ReconcileContext): void {
     const row = insertBranch(context, timeline);
     owners.set(timeline.timelineId, row);
     const what = ancestor === undefined ? 'a timeline' : `a child of ${describe(metadata, ancestor)}`;
-    if (row.deleted_at === null) warn(`${what} is newer than the metadata, and is kept as ${describe(metadata, row)}`);
+    const doubt =
+      buildOfTemplate(context, timeline) === undefined
+        ? `; its Postgres build is uncertain, and it gets ${row.pg_build ?? 'that of the next start'}: if it had ` +
+          `another or was changing its build, choose one with "strata builds change", and ${REINDEX_ADVICE}`
+        : '';
+    if (row.deleted_at === null) {
+      warn(`${what} is newer than the metadata, and is kept as ${describe(metadata, row)}${doubt}`);
+    }
     return row;
   };
   for (const timeline of timelines.values()) keep(timeline);
@@ -40,7 +55,8 @@ export function keepJobResults({ metadata, timelines, warn }: ReconcileContext):
     const timeline = timelines.get(row.timeline_id);
     if (!isResult || timeline === undefined || timeline.endLsn === timeline.startLsn) continue;
     const kept = keptColumns(timeline);
-    warn(`${describe(metadata, row)} belongs to an unfinished job, and is kept as branch ${kept.name}`);
+    const doubt = row.holder === 'upgrade' ? `; its indexes may not match its Postgres build: ${REINDEX_ADVICE}` : '';
+    warn(`${describe(metadata, row)} belongs to an unfinished job, and is kept as branch ${kept.name}${doubt}`);
     metadata.update('branches', row.id, kept);
     for (const table of ['endpoints', 'roles', 'databases'] as const) {
       metadata.run(db.deleteFrom(table).where('branch_id', '=', row.id));
@@ -83,6 +99,20 @@ function keptColumns({ timelineId, ancestor, startLsn, pgVersion }: RecoveredTim
   } satisfies Partial<BranchRow>;
 }
 
+/** Returns the build of a timeline that starts from a template, if the template's ID shows it. */
+function buildOfTemplate({ metadata, pgBinDir }: ReconcileContext, timeline: RecoveredTimeline): string | undefined {
+  const { ancestor, pgVersion } = timeline;
+  if (ancestor === undefined) return undefined;
+  const recorded = metadata.all(db.selectFrom('branches').select('pg_build').distinct());
+  const names = [...BUILD_ORIGINS, ...recorded.flatMap((row) => row.pg_build ?? [])];
+  return [...names, ...(pgBinDir === undefined ? [] : [resolve(pgBinDir)])].find((name) => {
+    const id = templateTimelineId(pgVersion, name);
+    // In a cluster, the template of a pageserver's fallback build also serves the builds that its host lacks.
+    const stored = name === 'npm' || name === 'image' ? undefined : new Settings(metadata).get(`template-${id}`);
+    return ancestor.timelineId === (stored === undefined ? id : (JSON.parse(stored) as BranchPoint).timelineId);
+  });
+}
+
 function insertBranch(context: ReconcileContext, timeline: RecoveredTimeline): BranchRow {
   const { metadata, nowMs } = context;
   const known = metadata.get(db.selectFrom('projects').selectAll().where('tenant_id', '=', timeline.tenantId));
@@ -95,7 +125,10 @@ function insertBranch(context: ReconcileContext, timeline: RecoveredTimeline): B
   );
   const row = newBranchRow({
     ...keptColumns(timeline),
-    pg_build: [ancestor, project].find((each) => each?.pg_version === timeline.pgVersion)?.pg_build ?? null,
+    pg_build:
+      buildOfTemplate(context, timeline) ??
+      [ancestor, project].find((each) => each?.pg_version === timeline.pgVersion)?.pg_build ??
+      null,
     id: newBranchId(),
     project_id: project.id,
     timeline_id: timeline.timelineId,
@@ -107,13 +140,14 @@ function insertBranch(context: ReconcileContext, timeline: RecoveredTimeline): B
   return row;
 }
 
-function insertProject(context: ReconcileContext, { tenantId, pgVersion }: RecoveredTimeline): ProjectRow {
+function insertProject(context: ReconcileContext, timeline: RecoveredTimeline): ProjectRow {
+  const { tenantId, pgVersion } = timeline;
   const project: ProjectRow = {
     id: newProjectId(),
     tenant_id: tenantId,
     name: `recovered-${tenantId.slice(0, 8)}`,
     pg_version: pgVersion,
-    pg_build: null,
+    pg_build: buildOfTemplate(context, timeline) ?? null,
     settings: '{}',
     default_endpoint_settings: '{}',
     store_passwords: 1,

@@ -12,6 +12,7 @@ import type { Client } from 'pg';
 import { PageClient } from '../../../src/api/pages.ts';
 import { type ListedTimeline, PageserverClient } from '../../../src/api/pageserver.ts';
 import { signToken } from '../../../src/base/trust/identity.test-data.ts';
+import { findInstallation } from '../../../src/compute/process/installation.ts';
 import { formatLsn, type Lsn, parseLsn } from '../../../src/postgres/lsn.ts';
 import { pageLsn } from '../../../src/postgres/page.ts';
 import { BLOCK_SIZE } from '../../../src/postgres/page-size.ts';
@@ -206,11 +207,13 @@ async function connectStorage(
   token: string,
 ): Promise<[PageserverClient, PageClient, Extract<ListedTimeline, { kind: 'loaded' }>]> {
   const ports = platform.listeningPorts('pageserver');
+  const pgBinDir = process.env['STRATA_TEST_PG_BIN_DIR'];
+  const { build } = findInstallation(pgBinDir ? { pgBinDir } : {});
   for (const port of ports) {
     const [rpcPort] = ports.filter((other) => other !== port);
     assert(rpcPort !== undefined, `the pageserver listens on ${ports.join(' ')}`);
     const platformToken = { host: HOST, token };
-    const probe = { ...platformToken, port, timelineId: templateTimelineId(PG_VERSION) };
+    const probe = { ...platformToken, port, timelineId: templateTimelineId(PG_VERSION, build) };
     const isPagePort = await PageClient.connect(probe).then(
       (client) => (client.close(), true),
       () => false,
