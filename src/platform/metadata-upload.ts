@@ -11,7 +11,9 @@ import type { ObjectStore } from '../object-store/object-store.ts';
 import { storeWal } from '../orchestration/quorum/store-wal.ts';
 import type { PlatformKeys } from '../orchestration/storage/platform-keys.ts';
 import type { StorageAdmin } from '../orchestration/storage/storage.ts';
+import { downloadSoftware } from '../orchestration/upload/metadata-entries.ts';
 import { MetadataUploader } from '../orchestration/upload/metadata-uploader.ts';
+import { recordEarlierBuilds } from './earlier-builds.ts';
 import type { Host } from './host/prepare-host.ts';
 import type { Services } from './services.ts';
 
@@ -36,10 +38,12 @@ const SEND_WAL_TIMEOUT_MS = 1_000;
  * Call it before the control plane is created, so that the last upload follows the control plane's stop. The returned
  * function starts the uploads, and waits for the first.
  */
-export function prepareMetadataUpload(parts: UploadParts, cleanup: Cleanup): () => Promise<void> {
+export async function prepareMetadataUpload(parts: UploadParts, cleanup: Cleanup): Promise<() => Promise<void>> {
   const { options, host, services, metadata, keys, store } = parts;
   const { uploadIntervalMs: intervalMs } = parts.storeAccess;
   if (intervalMs === undefined || parts.ownership?.replaced !== undefined) return async () => {};
+  const previousSoftware = async () => downloadSoftware(store, keys.ensure().metadataKey);
+  await recordEarlierBuilds(metadata, previousSoftware, host.progress);
   const { computes } = parts.agent;
   const { tls, pgBinDir, allowedExtensions, confinement } = options;
   const uploader = new MetadataUploader({

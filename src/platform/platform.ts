@@ -153,7 +153,7 @@ async function bringUp(
   // If the disk is nearly full, release more of the emergency disk reserve. The storage services may have used up the
   // space that was released earlier in the startup.
   host.disk.reserve.makeRoom();
-  const startUploads = prepareMetadataUpload({ ...foundation, store, storage, agent }, cleanup);
+  const startUploads = await prepareMetadataUpload({ ...foundation, store, storage, agent }, cleanup);
   if (storage.uploads !== undefined) await uploadCrashedCommits(opened.metadata, storage, host.log);
   const control = new ControlRole(controlConfig(foundation, storage, agent), cleanup);
   // At shutdown, abort the computes that are still starting before stopping the control plane. The control plane would

@@ -11,17 +11,11 @@ import { STATE_FILE_NAME } from '../control/metadata/metadata.ts';
 import { MIGRATIONS } from '../control/metadata/migrations.ts';
 import { emptyDatabase, tablesOf } from '../control/metadata/postgres-schema.ts';
 import { copyDatabase } from '../control/metadata/sqlite-database.ts';
-import { readEitherCopy } from '../object-store/encryption/copies.ts';
-import { isObjectError, type ObjectStore } from '../object-store/object-store.ts';
+import type { ObjectStore } from '../object-store/object-store.ts';
 import { lastHeartbeat } from '../object-store/ownership.ts';
 import type { HostState, Software } from '../orchestration/upload/host-state.ts';
-import {
-  decodeEntry,
-  type EntryId,
-  entryName,
-  listEntries,
-  type LogEntry,
-} from '../orchestration/upload/metadata-log.ts';
+import { findLastEntry, LostEntry, readSinceScan } from '../orchestration/upload/metadata-entries.ts';
+import { type EntryId, entryName, listEntries, type LogEntry } from '../orchestration/upload/metadata-log.ts';
 
 export interface DownloadedState {
   /** The time of the last upload. The metadata of an idle platform stays current without one. */
@@ -36,16 +30,6 @@ export interface DownloadedState {
   readonly damage: readonly string[];
 }
 
-class LostEntry extends Error {
-  readonly objectName: string;
-
-  constructor(objectName: string, state: 'missing' | 'corrupt') {
-    super(`${objectName} is ${state}`);
-    this.objectName = objectName;
-  }
-}
-
-const ENTRIES_AT_A_TIME = 32;
 /** A running platform can delete the listed entries after a new scan. */
 const ATTEMPTS = 3;
 
@@ -100,11 +84,9 @@ async function download(
 ): Promise<Omit<DownloadedState, 'damage'>> {
   using database = createDatabase(entry.schemaVersion);
   let host: HostState | undefined;
-  for (let first = entry.firstSequence!; first <= id.sequence; first += ENTRIES_AT_A_TIME) {
-    const length = Math.min(ENTRIES_AT_A_TIME, id.sequence + 1 - first);
-    const reads = Array.from({ length }, (_, index) => readEntry(store, key, { ...id, sequence: first + index }));
+  for await (const batch of readSinceScan(store, key, { id, entry })) {
     database.exec('BEGIN');
-    for (const each of await Promise.all(reads)) {
+    for (const each of batch) {
       applyChanges(database, each);
       host = each.host ?? host;
     }
@@ -118,26 +100,6 @@ async function download(
   const extensions = software.extensions.filter(({ pgVersion }) => pgVersions.includes(pgVersion));
   const needed = { ...software, pgVersions, extensions };
   return { atMs: entry.atMs, ownerEpoch: id.ownerEpoch, strataVersion, software: needed, nodeFile };
-}
-
-/** Finds the end of the newest complete log. */
-async function findLastEntry(store: ObjectStore, key: string, ids: readonly EntryId[]) {
-  const ends = new Map(ids.map((id) => [`${id.ownerEpoch} ${id.logNumber}`, id]));
-  for (const id of [...ends.values()].reverse()) {
-    const entry = await readEntry(store, key, id);
-    if (entry.firstSequence !== undefined) return { id, entry };
-  }
-  return undefined;
-}
-
-async function readEntry(store: ObjectStore, key: string, id: EntryId): Promise<LogEntry> {
-  const name = entryName(id);
-  try {
-    return await readEitherCopy(store, name, (bytes) => decodeEntry(key, name, bytes));
-  } catch (error) {
-    if (isObjectError(error, 'not-found')) throw new LostEntry(name, 'missing');
-    throw isObjectError(error, 'damaged') ? new LostEntry(name, 'corrupt') : error;
-  }
 }
 
 function createDatabase(version: number): DatabaseSync {

@@ -95,6 +95,24 @@ void describe('builds of one Postgres major run side by side', { skip: noDebianP
     assert.equal(await sql('debian', 'SELECT length(v) FROM pages'), '25000');
   });
 
+  test('a major upgrade to a build with another ICU rebuilds the indexes that use it', async () => {
+    await create('upgraded', '--pg-build', 'distribution');
+    await sql('upgraded', WORDS);
+    const { stdout } = await platform.cli([
+      'branches',
+      'upgrade',
+      'main',
+      '--to',
+      '17',
+      '--pg-build',
+      'npm',
+      '--project',
+      'upgraded',
+      '--yes',
+    ]);
+    assert.match(stdout, /rebuilt in database stratadb: public.words_icu, public.words_partial\n/);
+  });
+
   test('--pg-bin-dir gives its build to new projects and to unrecorded ones, but moves no other', async () => {
     await create('earlier', '--pg-build', 'distribution');
     await platform.stop();
@@ -112,3 +130,20 @@ void describe('builds of one Postgres major run side by side', { skip: noDebianP
     assert.deepEqual([await sql('earlier', HAS_LZ4), await sql('later', HAS_LZ4)], ['t', 't']);
   });
 });
+
+test(
+  'unrecorded branches get the build of the start that uploaded last',
+  { skip: noDebianPostgres },
+  async (context) => {
+    const args = ['--upload-interval', '10s'];
+    const platform = await TestPlatform.start({ args: ['--pg-version', '15', ...args] });
+    context.after(() => platform.destroy());
+    await platform.stop();
+    {
+      using database = new DatabaseSync(join(platform.dataDir, 'state.db'));
+      database.exec('UPDATE branches SET pg_build = NULL; UPDATE projects SET pg_build = NULL');
+    }
+    await platform.start(['--pg-bin-dir', DEBIAN_BIN_DIR, ...args]);
+    assert.match(platform.output, /have the build npm, and not that of --pg-bin-dir/);
+  },
+);
