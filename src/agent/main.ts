@@ -29,7 +29,7 @@ export interface LocalAgent extends Agent {
   readonly computes: LocalComputes;
   readonly computeFiles: LocalComputeFiles;
   readonly sizes: ComputeSizes;
-  readonly installations: Pick<Installations, 'runnable'>;
+  readonly installations: Pick<Installations, 'runnable' | 'of'>;
 }
 
 /**
@@ -78,7 +78,7 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
     merger: new LocalComputeMerger(computes, workers),
     masker,
     logicalFollower,
-    installations: { runnable: () => installations.runnable() },
+    installations: { runnable: () => installations.runnable(), of: (...build) => installations.of(...build) },
     sizes: new LocalComputeSizes(computes.all, groups, directory.logsDir),
   };
 }

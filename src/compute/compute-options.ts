@@ -19,7 +19,7 @@ import type { Confinement } from './confinement/confinement.ts';
 import { DISK_PROBE_PATH } from './confinement/launch.ts';
 import { controlFileOf } from './pgdata/data-directory.ts';
 import { shardVariable } from './pgdata/shard-fence.ts';
-import { extensionsEnvironment } from './admin/extensions.ts';
+import { extensionsEnvironment, usesEnvironment } from './admin/extensions.ts';
 import type { PostgresInstallation, UnixUser } from './process/installation.ts';
 import { fileCopyFileOf, writeLimitFileOf } from './process/write-limit.ts';
 import type { LeaseFiles } from './wal/lease-files.ts';
@@ -153,6 +153,7 @@ export function shimEnvironment(
     STRATA_ENDPOINT: [options.spec, options.spec.replicaOf].flatMap((names) => names?.endpointId ?? []).join(),
     ...adminLoginEnvironment(adminPasswordOf(options)),
     ...extensionsEnvironment(options.socketDir),
+    ...(options.spec.route !== undefined && !options.environment.isInPod && usesEnvironment(options.socketDir)),
     STRATA_SOCKETS: dirname(options.socketDir),
     STRATA_QUESTIONS: questionSocket(options.socketDir),
     STRATA_PORTS: [...servicePorts, pageAddress.port, ...safekeeperPorts, ...(relay?.ports ?? [])].join(','),

@@ -19,6 +19,9 @@ export interface LibrarySetting {
   readonly description: string;
 }
 
+/** Part of the error for a setting that is unknown on the host. */
+export const NO_LIBRARY = 'no allowed library defines it';
+
 /** These patterns must mean the same to Postgres and to JavaScript. */
 const SERVER_WORDS =
   '(?<!pro)file|path|director(y|ies)|folder|command|program|(?<!de|sub)script|shell|executable|librar|superuser|' +

@@ -2,6 +2,7 @@
  * The RPC services that a compute agent offers to a cluster's control plane, and the report that the agent sends with
  * each heartbeat.
  */
+import { dirname } from 'node:path';
 import { maskerService } from '../../agent/masking/sent-refresh.ts';
 import type { AnyCompute } from '../../agent/computes.ts';
 import type { LocalAgent } from '../../agent/main.ts';
@@ -10,8 +11,10 @@ import type { ComputeSpec, StartedCompute } from '../../api/control.ts';
 import type { ConfinementStatus } from '../../api/settings/confinement.ts';
 import type { InstalledPackage } from '../../api/settings/extensions.ts';
 import type { HostMemory, StoppedBranch } from '../../api/settings/host-resources.ts';
+import type { PgBuildName } from '../../api/settings/pg-builds.ts';
 import type { RunningCompute } from '../../api/wake.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
+import { findExtensionFile, usedExtensionFiles } from '../../compute/admin/extensions.ts';
 import { installedPackages } from '../../compute/packages/server-environment.ts';
 import type { ReportedBuild } from './agent-builds.ts';
 import { mergerService } from './remote-merger.ts';
@@ -21,6 +24,11 @@ export interface ReportedCompute extends Pick<
   'projectId' | 'tenantId' | 'timelineId' | 'readOnly' | 'isPointInTime'
 > {
   readonly running: RunningCompute;
+}
+
+/** The libraries and control files that a compute has used. */
+export interface UsedExtensions extends Pick<ComputeSpec, 'projectId' | 'pgVersion'> {
+  readonly files: readonly string[];
 }
 
 export interface AgentReport {
@@ -41,6 +49,8 @@ export interface AgentReport {
   readonly builds?: readonly ReportedBuild[];
   /** Absent in the reports of releases that do not confine their computes. */
   readonly confinement?: ConfinementStatus;
+  /** Absent before cluster version 17. */
+  readonly usedExtensions?: readonly UsedExtensions[];
 }
 
 /**
@@ -52,6 +62,8 @@ export interface Changed<Result> {
   readonly sequence: number;
   /** The host's memory usage after the compute was started or stopped. */
   readonly memory: HostMemory;
+  /** Those of a compute that was stopped, which no report may have had. */
+  readonly usedExtensions?: readonly UsedExtensions[];
 }
 
 export interface AgentServiceOptions {
@@ -112,6 +124,7 @@ export class AgentService {
     return {
       ...{ sequence: ++this.#sequence, computes, exits, memory, isDiskFull: isDiskFull(), sizeRefusal, packages },
       confinement: agent.computes.confinement(),
+      usedExtensions: [...agent.computes.all.values()].flatMap(extensionsUsedBy),
       builds: agent.installations.runnable(),
       ...(stoppedBranches.length > 0 && { stoppedBranches }),
     };
@@ -137,6 +150,12 @@ export class AgentService {
     return this.#change(endpointId, () => this.#options.agent.computes.kill(endpointId, forget));
   }
 
+  /** Returns those of the libraries and control files that this host's build lacks. */
+  async missingExtensions(pgVersion: number, pgBuild: PgBuildName, files: readonly string[]): Promise<string[]> {
+    const installation = await this.#options.agent.installations.of(pgVersion, pgBuild);
+    return files.filter((file) => findExtensionFile(installation, file) === undefined);
+  }
+
   async removeUnused(
     ownersOf: (endpointIds: string[]) => Promise<ReadonlyMap<string, FileOwner>>,
     changedIds?: readonly string[],
@@ -149,10 +168,19 @@ export class AgentService {
 
   #change<Result>(endpointId: string, work: () => Promise<Result>): Promise<Changed<Result>> {
     return this.#locks.run(endpointId, async () => {
+      const { computes } = this.#options.agent;
+      const usedExtensions = extensionsUsedBy(computes.all.get(endpointId));
       const result = await work();
-      return { result, memory: await this.#options.agent.computes.memory(), sequence: this.#sequence };
+      return { result, usedExtensions, memory: await computes.memory(), sequence: this.#sequence };
     });
   }
+}
+
+function extensionsUsedBy(compute: AnyCompute | undefined): UsedExtensions[] {
+  if (compute === undefined) return [];
+  const { projectId, pgVersion } = compute.spec;
+  const files = usedExtensionFiles(dirname(compute.socketPath));
+  return files.length === 0 ? [] : [{ projectId, pgVersion, files }];
 }
 
 export function reportedCompute(

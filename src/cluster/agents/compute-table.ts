@@ -31,6 +31,7 @@ import {
   reportedCompute,
 } from './agent-service.ts';
 import { sendAllowedExtensions } from './allowed-extensions.ts';
+import { ExtensionPlacement } from './extension-placement.ts';
 import { chooseAgent, type PlacementWishes } from './placement.ts';
 
 export interface ComputeTableOptions {
@@ -108,10 +109,12 @@ export class ComputeTable {
    * agent.
    */
   readonly #failedOn = new Map<string, string>();
+  readonly #extensions: ExtensionPlacement;
   readonly #exitListeners: ComputeExitListener[] = [];
 
   constructor(options: ComputeTableOptions) {
     this.#options = options;
+    this.#extensions = new ExtensionPlacement(options.metadata);
   }
 
   /** Starts processing the agents' reports, beginning with those already received. */
@@ -235,7 +238,7 @@ export class ComputeTable {
         if (spec.readOnly && !spec.isPointInTime) await this.#prepareForReplica(spec.timelineId);
         const launch = (node: ClusterNode) => this.#launch(spec, node);
         if (on !== undefined || this.pool === undefined)
-          return await launch(on ?? this.#place(spec, await this.agents()));
+          return await launch(on ?? this.#place(spec, await this.#agentsFor(spec)));
         return await this.pool.place(spec, spec.readOnly && this.#primaryOf(spec.timelineId)?.node, launch);
       } catch (error) {
         this.#leaveSealer(spec);
@@ -366,10 +369,17 @@ export class ComputeTable {
     return done;
   }
 
+  /** Returns the agents that have the compute's build and extensions. */
+  async #agentsFor(spec: ComputeSpec): Promise<readonly ClusterNode[]> {
+    const up = await this.agents();
+    const able = agentsWithBuild(up, (node) => reportOf(node)?.builds, spec.pgVersion, spec.pgBuild);
+    const absent = this.#options.link.nodes('agent').filter((node) => !up.includes(node));
+    return this.#extensions.narrow(spec, able, absent);
+  }
+
   #place(spec: ComputeSpec, agents: readonly ClusterNode[]): ClusterNode {
     const changes = [...this.#changes.values()];
-    const able = agentsWithBuild(agents, (node) => reportOf(node)?.builds, spec.pgVersion, spec.pgBuild);
-    const candidates = able.flatMap((node) => {
+    const candidates = agents.flatMap((node) => {
       const memory = this.memoryOf(node);
       if (memory === undefined) return [];
       const startCount = changes.filter((change) => change.node === node).length;
@@ -411,6 +421,7 @@ export class ComputeTable {
     const report = reportOf(node)!;
     // The agent may have missed a change. After a failure, its next report triggers a retry.
     if (report.computes.length > 0) this.sendAllowedExtensions(node).catch(() => {});
+    this.#noteExtensions(report);
     if (report.sequence <= (this.#lastChanges.get(node.session!)?.sequence ?? 0)) return;
     const reported = new Map(report.computes.map((compute) => [compute.running.endpointId, compute]));
     for (const endpointId of this.endpointsOf(node)) {
@@ -444,6 +455,15 @@ export class ComputeTable {
 
   #noteChange({ session }: ClusterNode, changed: Changed<unknown>): void {
     if (session !== undefined) this.#lastChanges.set(session, changed);
+    this.#noteExtensions(changed);
+  }
+
+  #noteExtensions({ usedExtensions }: Pick<AgentReport, 'usedExtensions'>): void {
+    try {
+      if (this.pool === undefined) this.#extensions.record(usedExtensions);
+    } catch (error) {
+      this.#options.log.warn({ err: error }, 'could not record the extensions of a project');
+    }
   }
 
   #exit(endpointId: string, reason: string): void {

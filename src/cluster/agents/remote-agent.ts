@@ -7,6 +7,7 @@ import type { Follower, FollowSpec } from '../../api/follow/follower.ts';
 import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
 import { lowestConfinement } from '../../api/settings/confinement.ts';
 import type { HostCaches } from '../../api/settings/host-resources.ts';
+import { isLibrarySetting, NO_LIBRARY } from '../../api/settings/library-settings.ts';
 import type { PgBuildName } from '../../api/settings/pg-builds.ts';
 import type { ComputeShards } from '../../api/shards/service.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -116,13 +117,17 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
 function remoteAdmin({ link, table }: RemoteAgentOptions): ComputeAdmin {
   const adminOf = (node: ClusterNode) => node.invocations.service<ComputeAdmin>('computeAdmin');
   const at = (endpointId: string) => adminOf(requireAgent(table, endpointId));
-  const withBuild = async (pgVersion: number, build: PgBuildName) => {
-    const node =
-      (await table.pool?.spare()) ??
-      agentsWithBuild(await table.agents(), (each) => reportOf(each)?.builds, pgVersion, build)[0]!;
-    await table.sendAllowedExtensions(node);
-    return adminOf(node);
-  };
+  const withBuild = async (pgVersion: number, build: PgBuildName): Promise<readonly ClusterNode[]> =>
+    table.pool === undefined
+      ? agentsWithBuild(await table.agents(), (node) => reportOf(node)?.builds, pgVersion, build)
+      : [await table.pool.spare()];
+  /** Hosts can have different extensions. Only the first agent must answer. */
+  const askEach = async <T>(pgVersion: number, build: PgBuildName, ask: (admin: Admin) => Promise<T>) =>
+    (await withBuild(pgVersion, build)).map((node, index) => {
+      const answer = table.sendAllowedExtensions(node).then(() => ask(adminOf(node)));
+      return index === 0 ? answer : within(ALLOW_WAIT_MS, answer);
+    });
+  type Admin = ReturnType<typeof adminOf>;
   return {
     applyCatalog: async (id, catalog) => at(id).applyCatalog(id, catalog),
     changeCatalog: async (id, change) => at(id).changeCatalog(id, change),
@@ -148,17 +153,33 @@ function remoteAdmin({ link, table }: RemoteAgentOptions): ComputeAdmin {
     rehearseScript: async (id, job, signal) => at(id).rehearseScript(id, job, signal),
     runScript: async (id, job, journal) => at(id).runScript(id, job, journal),
     endScript: async (id, jobId) => at(id).endScript(id, jobId),
+    checkSettings: async (pgVersion, settings, build) => {
+      const nodes = await withBuild(pgVersion, build);
+      let failure: unknown;
+      for (const node of Object.keys(settings).some(isLibrarySetting) ? nodes : nodes.slice(0, 1)) {
+        try {
+          await table.sendAllowedExtensions(node);
+          return await adminOf(node).checkSettings(pgVersion, settings, build);
+        } catch (error) {
+          // Prefer the reason of an agent that has the library.
+          if (failure === undefined || !String(error).includes(NO_LIBRARY)) failure = error;
+        }
+      }
+      throw failure;
+    },
     // An agent that is down or slow gets the list later.
     allowExtensions: async () => {
       const agents = link.nodes('agent').filter(takesComputes);
       await Promise.allSettled(agents.map((node) => within(ALLOW_WAIT_MS, table.sendAllowedExtensions(node))));
     },
-    checkSettings: async (pgVersion, settings, build) =>
-      (await withBuild(pgVersion, build)).checkSettings(pgVersion, settings, build),
-    extensions: async (pgVersion, build) => (await withBuild(pgVersion, build)).extensions(pgVersion, build),
-    icuCollations: async (pgVersion, build) => (await withBuild(pgVersion, build)).icuCollations(pgVersion, build),
+    extensions: async (pgVersion, build) =>
+      (await unite(await askEach(pgVersion, build, (admin) => admin.extensions(pgVersion, build)))).sort((a, b) =>
+        a.name < b.name ? -1 : 1,
+      ),
+    icuCollations: async (pgVersion, build) =>
+      adminOf((await withBuild(pgVersion, build))[0]!).icuCollations(pgVersion, build),
     preloadLibraries: async (pgVersion, build) =>
-      (await withBuild(pgVersion, build)).preloadLibraries(pgVersion, build),
+      unite(await askEach(pgVersion, build, (admin) => admin.preloadLibraries(pgVersion, build))),
     // Do not wait for an agent, because a project can be created without one. All compute pods have the same image.
     builds: async (...request) => {
       const asked = link
@@ -173,6 +194,12 @@ function remoteAdmin({ link, table }: RemoteAgentOptions): ComputeAdmin {
     buildObstacles: async (id, differences) => at(id).buildObstacles(id, differences),
     rebuildIndexes: async (id, differences) => at(id).rebuildIndexes(id, differences),
   };
+}
+
+/** Returns the first item of each name. Rejects only if the first list does. */
+async function unite<T extends { readonly name: string }>(lists: readonly Promise<readonly T[]>[]): Promise<T[]> {
+  const items = await Promise.all(lists.map((list, index) => (index === 0 ? list : list.catch(() => []))));
+  return [...Map.groupBy(items.flat(), ({ name }) => name).values()].map(([first]) => first!);
 }
 
 function remoteShards({ table }: RemoteAgentOptions): ComputeShards {

@@ -65,6 +65,10 @@ const NOT_TRUSTED =
 /** The first versions that work without a superuser. Allowing an earlier one has no effect. */
 const FIRST_USABLE: ReadonlyMap<string, string> = new Map([['pg_repack', '1.5.2']]);
 
+const USE_PREFIX = 'uses-';
+/** Libraries that every build has, or without which Postgres works. */
+const PARTS_OF_SERVER = /^(plpgsql|llvmjit|libpqwalreceiver|pgoutput|dict_snowball|\w+_and_\w+)\./;
+
 const knownFiles = new Map<string, BuildFiles>();
 
 /** Returns the environment variables that tell the shim which extensions to allow. */
@@ -146,6 +150,18 @@ export function findExtensionFile(installation: PostgresInstallation, file: stri
 function filesOf(installation: PostgresInstallation): BuildFiles {
   if (!knownFiles.has(installation.binDir)) knownFiles.set(installation.binDir, buildFiles(installation));
   return knownFiles.get(installation.binDir)!;
+}
+
+/** Returns the libraries and control files that a compute's shim has noted in its socket directory. */
+export function usedExtensionFiles(socketDir: string): string[] {
+  const files = existsSync(socketDir) ? readdirSync(socketDir).filter((file) => file.startsWith(USE_PREFIX)) : [];
+  const names = files.map((file) => file.slice(USE_PREFIX.length));
+  return names.filter((name) => /^[\w.-]+\.(so|control)$/.test(name) && !PARTS_OF_SERVER.test(name));
+}
+
+/** Returns the environment variable that makes the shim note the extensions that are used. */
+export function usesEnvironment(socketDir: string): Readonly<Record<string, string>> {
+  return { STRATA_USE_PREFIX: join(socketDir, USE_PREFIX) };
 }
 
 /** Returns the path of each extension's `.control` file in `shareDir`, keyed by extension name. */

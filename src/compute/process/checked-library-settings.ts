@@ -1,7 +1,7 @@
 /** Validates the settings of extensions' libraries. Postgres knows them only once it has loaded the library. */
 import { basename } from 'node:path';
 import type { PgSettings } from '../../api/settings/endpoint-settings.ts';
-import { type LibrarySetting, settingRisk } from '../../api/settings/library-settings.ts';
+import { type LibrarySetting, NO_LIBRARY, settingRisk } from '../../api/settings/library-settings.ts';
 import { StrataError } from '../../base/errors.ts';
 import { type ScratchHost, withScratchCluster } from './scratch-cluster.ts';
 import { preloading, runSingleUser, type SingleUserOptions } from './single-user.ts';
@@ -46,7 +46,7 @@ export function checkLibrarySettings(
 function unknownSetting(name: string): StrataError {
   return new StrataError(
     'bad-request',
-    `${name} cannot be set for an endpoint, because no allowed library defines it. Allow its extension with ` +
+    `${name} cannot be set for an endpoint, because ${NO_LIBRARY}. Allow its extension with ` +
       `"strata extensions allow", or set a parameter of your application with ALTER DATABASE … SET ${name} = …`,
   );
 }

@@ -39,6 +39,7 @@ export type SettingName =
   | 'recovered-generation'
   | `recovered-lsn-${string}`
   | 'unaligned-branches'
+  | `used-extensions-${string}`
   | 'last-safekeeper-id'
   | 'rights-revision';
 

@@ -140,6 +140,7 @@ void extension_grant_to_owners(Oid extension)
 	const char *name = get_extension_name(extension);
 	if (name == NULL)
 		return;
+	extension_note_use(name, ".control");
 	bool is_reviewed = false;
 	for (size_t i = 0; i < sizeof opened / sizeof *opened; i++)
 		is_reviewed |= strcmp(name, opened[i]) == 0;

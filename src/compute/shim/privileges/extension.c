@@ -7,6 +7,7 @@
  * The operator's additions are in the file STRATA_ALLOWED_FILE, which is read at each use, so that a change applies to
  * open sessions. It has a line NAME= for each extension. Text after the sign says why this build's version is unusable.
  */
+#include <fcntl.h>
 #include <stdlib.h>
 #include <string.h>
 
@@ -18,7 +19,7 @@
 static char trusted[4096]; /* the extensions to mark as trusted, each name enclosed in colons */
 /* why extensions are rejected, as lines of name=reason; the last line has no name and is the default */
 static char refusals[4096];
-static char allowed_file[PATH_MAX], settings_query[4096];
+static char allowed_file[PATH_MAX], use_prefix[PATH_MAX], settings_query[4096];
 
 static void take(const char *name, char *to, size_t size)
 {
@@ -32,7 +33,18 @@ void extension_load(void)
 	take("STRATA_EXTENSIONS", trusted, sizeof trusted);
 	take("STRATA_EXTENSION_REFUSALS", refusals, sizeof refusals);
 	take("STRATA_ALLOWED_FILE", allowed_file, sizeof allowed_file);
+	take("STRATA_USE_PREFIX", use_prefix, sizeof use_prefix);
 	take("STRATA_SETTINGS_QUERY", settings_query, sizeof settings_query);
+}
+
+void extension_note_use(const char *name, const char *suffix)
+{
+	char path[PATH_MAX];
+	if (use_prefix[0] == '\0' || snprintf(path, sizeof path, "%s%s%s", use_prefix, name, suffix) >= PATH_MAX)
+		return;
+	int fd = real.open(path, O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
+	if (fd >= 0)
+		real.close(fd);
 }
 
 const char *extension_settings_query(void) { return settings_query[0] == '\0' ? NULL : settings_query; }

@@ -149,6 +149,8 @@ bool installed_is_main_control(const char *path)
 EXPORT void *dlopen(const char *path, int flags)
 {
 	ready();
+	if (path != NULL && knows_directories() && is_directly_in(pkglib_path, path))
+		extension_note_use(strrchr(path, '/') + 1, "");
 	return real.dlopen(installed_path(path), flags);
 }
 

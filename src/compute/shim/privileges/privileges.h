@@ -97,6 +97,8 @@ FILE *extension_open(const char *path);
  */
 bool extension_refusal(const char *message, char *reason, size_t size);
 
+/* Tells a cluster's agent, by an empty file, that the project uses this library or control file. */
+void extension_note_use(const char *name, const char *suffix);
 /* Returns whether the operator has allowed the extension. */
 bool extension_is_allowed(const char *name);
 /* Returns the query that selects the GRANT for the settings of loaded libraries, or NULL. */
