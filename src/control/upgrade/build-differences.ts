@@ -29,7 +29,12 @@ export async function planBuildChange(
     );
   const before = await find(from, fromBuild);
   const wanted = (['icu', 'lz4'] as const).filter((feature) => before?.features.includes(feature));
-  const toBuild = await chooseBuild(context, to, requested, wanted);
+  const complete = await chooseBuild(context, to, requested, wanted);
+  const candidate = await find(to, complete);
+  // The minor releases that stopped deduplicating bpchar also added the column option pg_attver. An earlier one cannot
+  // restore a schema that has it.
+  const isTooEarly = before && candidate && !deduplicatesBpchar(before) && deduplicatesBpchar(candidate);
+  const toBuild = isTooEarly ? await chooseBuild(context, to, requested) : complete;
   const after = await find(to, toBuild);
   const isEarlier = from === to && before !== undefined && after !== undefined && minorOf(after) < minorOf(before);
   return {
