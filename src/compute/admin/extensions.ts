@@ -175,8 +175,8 @@ function versionRefusal(name: string, version: string): string | undefined {
   const first = FIRST_USABLE.get(name);
   if (first === undefined || version.localeCompare(first, 'en', { numeric: true }) >= 0) return undefined;
   return (
-    `Version ${version} requires a superuser. The platform's operator can install version ${first} or later ` +
-    'into the Postgres build.'
+    `Version ${version} requires a superuser. The platform's operator can install version ${first} or later with ` +
+    '"strata extensions install DIRECTORY".'
   );
 }
 
