@@ -22,7 +22,7 @@ function options(context: TestContext): PostgresProcessOptions {
   );
   chmodSync(join(binDir, 'postgres'), 0o755);
   writeFileSync(join(dataDir, WARM_PAGES_PATH), deflateRawSync('base/5/1259 0 1\n'));
-  const installation = { binDir } as PostgresProcessOptions['installation'];
+  const installation = { binDir, build: binDir, pgVersion: 17 } as PostgresProcessOptions['installation'];
   return { installation, dataDir, logFile: join(dataDir, 'log'), user: undefined };
 }
 
