@@ -15,7 +15,7 @@ import { sourceFilesOf } from '../src/base/native-library.ts';
 import { buildConsole } from './build-console.ts';
 import { buildLibrary } from './build-library.ts';
 import { bundleNode } from './bundle-node.ts';
-import { licensesOf } from './licenses.ts';
+import { licensesOf, LOCALE_NOTICE } from './licenses.ts';
 import { NATIVE_LIBRARIES } from './native-libraries.ts';
 
 const SOURCE = resolve(import.meta.dirname, '../src');
@@ -91,6 +91,6 @@ for (const library of NATIVE_LIBRARIES) {
 
 bundles.push(await buildLibrary(), await buildConsole());
 cpSync(join(SOURCE, 'console/build'), join(TARGET, 'console/build'), { recursive: true });
-writeFileSync(join(TARGET, 'THIRD-PARTY-LICENSES'), licensesOf(bundles));
+writeFileSync(join(TARGET, 'THIRD-PARTY-LICENSES'), licensesOf(bundles) + LOCALE_NOTICE);
 // Bundle Node only for the npm package. Tests and the container image use the Node in node_modules.
 if (process.env['npm_lifecycle_event'] === 'prepare') bundleNode(join(TARGET, 'runtime'));

@@ -20,3 +20,12 @@ export function licensesOf(metafiles: readonly Metafile[]): string {
   });
   return `${[...new Set(packages)].sort().join(`\n\n${'-'.repeat(80)}\n\n`)}\n`;
 }
+
+/** The notice for the only third-party files that come from no npm package. */
+export const LOCALE_NOTICE = `
+
+compute/process/locale-sources.tar.zst (LGPL-2.1-or-later)
+
+This archive contains unchanged locale definitions of the GNU C Library 2.36 (https://www.gnu.org/software/libc/), in
+source form. The licence is at https://www.gnu.org/licenses/old-licenses/lgpl-2.1.html.
+`;
