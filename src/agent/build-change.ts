@@ -10,6 +10,7 @@ import { ADMIN_DATABASE, type AdminAddress } from '../compute/admin/admin.ts';
 import { DECLARED_LZ4 } from '../follow/physical/lz4.ts';
 import { USED_COLLATIONS, type UsedCollation } from '../follow/source/collations.ts';
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
+import { checkCollatedRows, hasCollation } from './collated-rows.ts';
 
 const NAMES_MAX = 10;
 const DEFAULT_COLLATION = 100;
@@ -17,11 +18,24 @@ const DEFAULT_COLLATION = 100;
 const DATABASES = `SELECT datname AS name, datallowconn AS "isOpen", datlocprovider = 'i' AS "usesIcu"
   FROM pg_database WHERE datconnlimit <> -2 ORDER BY 1`;
 
+/**
+ * A composite value keeps the compression of its fields, also inside an array, a range or a domain. Only reading such a
+ * value reveals it. concat() does that with the type's output function, whereas a cast could run a user's code.
+ */
 const COMPRESSIBLE = `
-  SELECT c.oid::regclass::text AS name, string_agg(format('pg_column_compression(%I)', attname), ', ') AS methods
+  WITH RECURSIVE nesting AS (
+    SELECT oid FROM pg_type WHERE typtype = 'c' OR oid = 'anyarray'::regtype
+    UNION SELECT container FROM nesting JOIN (
+      SELECT oid, typelem FROM pg_type UNION ALL SELECT oid, typbasetype FROM pg_type
+      UNION ALL SELECT rngtypid, rngsubtype FROM pg_range UNION ALL SELECT rngmultitypid, rngsubtype FROM pg_range
+    ) AS types(container, part) ON part = nesting.oid)
+  SELECT c.oid::regclass::text AS name, string_agg(format('pg_column_compression(%I)', attname), ', ') AS methods,
+    string_agg(format('count(concat(%I))', attname), ', ') FILTER (WHERE atttypid IN (TABLE nesting)) AS reads
   FROM pg_class AS c JOIN pg_attribute ON attrelid = c.oid
   WHERE relkind IN ('r', 'm') AND relispopulated AND relpersistence = 'p'
     AND attlen = -1 AND NOT attisdropped AND attgenerated <> 'v' GROUP BY c.oid ORDER BY 1`;
+
+const COMMON_VALUES = 'SELECT count(*) FROM pg_statistic_ext_data, pg_mcv_list_items(stxdmcv)';
 
 const C_FUNCTIONS = `SELECT p.oid, probin AS library FROM pg_proc AS p JOIN pg_language AS l ON l.oid = prolang
   WHERE lanname = 'c' AND p.oid >= ${FIRST_NORMAL_OID} ORDER BY 2, 1`;
@@ -38,6 +52,7 @@ const CHANGED_COLLATIONS = `
 /**
  * $1 has the changed collations. indcollation omits those of expressions, of predicates, of the functions that they
  * call, and of values inside rows, ranges and jsonb. $2 is true if B-tree indexes on bpchar must be rebuilt.
+ * $3 is true if the build loses LZ4. An index compresses long entries by itself, and keeps those of deleted rows.
  */
 const OUTDATED_INDEXES = `
   WITH used AS (SELECT ${DEFAULT_COLLATION} = ANY ($1::oid[]) OR EXISTS (
@@ -45,21 +60,26 @@ const OUTDATED_INDEXES = `
     SELECT FROM pg_range WHERE rngcollation = ANY ($1)) AS "isUsed")
   SELECT indexrelid::regclass::text AS name
   FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid JOIN pg_am AS am ON am.oid = relam, used
-  WHERE relkind = 'i' AND relpersistence <> 't' AND indisvalid AND indrelid >= ${FIRST_NORMAL_OID} AND (
+  WHERE relkind = 'i' AND relpersistence <> 't' AND (($3 AND indisready
+    AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attlen = -1)
+    AND (indrelid >= ${FIRST_NORMAL_OID} OR pg_relation_size(c.oid) > current_setting('block_size')::int)
+  ) OR (indisvalid AND indrelid >= ${FIRST_NORMAL_OID} AND (
     indcollation::oid[] && $1
-    OR EXISTS (SELECT FROM regexp_matches(concat(indexprs, indpred), 'coll(?:id|Oid) (\\d+)', 'g') AS found
-      WHERE found[1]::oid = ANY ($1))
+    OR ${hasCollation('concat(indexprs, indpred)')}
     OR (cardinality($1) > 0 AND EXISTS (SELECT FROM pg_depend
       WHERE classid = c.tableoid AND objid = c.oid AND refclassid = 'pg_proc'::regclass))
     OR ("isUsed" AND EXISTS (SELECT FROM pg_attribute JOIN pg_type AS t ON t.oid = atttypid WHERE attrelid = c.oid
       AND (t.oid IN ('jsonb'::regtype, 'jsonb[]'::regtype) OR (t.oid >= ${FIRST_NORMAL_OID} AND typtype <> 'e'
         AND (typtype <> 'b' OR typcategory = 'A')))))
     OR ($2 AND amname = 'btree' AND indnatts = indnkeyatts
-      AND EXISTS (SELECT FROM pg_opclass WHERE oid = ANY (indclass) AND opcintype = 'bpchar'::regtype)))
+      AND EXISTS (SELECT FROM pg_opclass WHERE oid = ANY (indclass) AND opcintype = 'bpchar'::regtype)))))
   ORDER BY 1`;
 
-const RANGE_PARTITIONED = `SELECT partrelid::regclass::text AS name FROM pg_partitioned_table
-  WHERE partstrat = 'r' AND partcollation::oid[] && $1::oid[] ORDER BY 1`;
+interface Compressible {
+  readonly name: string;
+  readonly methods: string;
+  readonly reads: string | null;
+}
 
 interface Database {
   readonly name: string;
@@ -80,7 +100,10 @@ export async function findBuildObstacles(address: AdminAddress, differences: Bui
   return obstacles;
 }
 
-/** Rebuilds the indexes that the running build would misread, and records its collation versions. Returns notes. */
+/**
+ * Rebuilds the indexes that the running build would misread, and records its collation versions. Throws if its
+ * collations make a row invalid. Returns notes.
+ */
 export async function rebuildIndexes(address: AdminAddress, differences: BuildDifferences): Promise<string[]> {
   const notes: string[] = [];
   for (const { name, isOpen } of await databasesOf(address)) {
@@ -117,15 +140,29 @@ async function findLz4(client: Client): Promise<string[]> {
   try {
     const places = (await client.query<{ place: string }>(DECLARED_LZ4)).rows.map(({ place }) => place);
     if (places.length > 0) return places;
-    for (const { name, methods } of (await client.query<{ name: string; methods: string }>(COMPRESSIBLE)).rows) {
+    for (const { name, methods, reads } of (await client.query<Compressible>(COMPRESSIBLE)).rows) {
       const { rowCount } = await client.query(`SELECT FROM ONLY ${name} WHERE 'lz4' IN (${methods}) LIMIT 1`);
-      if (rowCount === 1) places.push(`rows of ${name}`);
+      if (rowCount === 1 || (reads !== null && (await needsLz4(client, `SELECT ${reads} FROM ONLY ${name}`)))) {
+        places.push(`rows of ${name}`);
+      }
     }
+    if (places.length === 0 && (await needsLz4(client, COMMON_VALUES))) places.push('rows of pg_statistic_ext_data');
     return places;
   } catch (error) {
-    if (error instanceof DatabaseError && error.file === 'toast_compression.c') return ['the system catalogs'];
+    if (isCompressionError(error)) return ['the system catalogs'];
     throw error;
   }
+}
+
+function needsLz4(client: Client, query: string): Promise<boolean> {
+  return client.query(query).then(
+    () => false,
+    (error: unknown) => isCompressionError(error) || Promise.reject(error),
+  );
+}
+
+function isCompressionError(error: unknown): boolean {
+  return error instanceof DatabaseError && error.file === 'toast_compression.c';
 }
 
 /** Postgres' validator loads a function's library and looks up its symbol. */
@@ -147,7 +184,7 @@ async function rebuildIn(client: Client, database: string, differences: BuildDif
     (await client.query<string[]>({ text: query, values, rowMode: 'array' })).rows.flat();
   await client.query('SET statement_timeout = 0');
   const changed = await namesOf(CHANGED_COLLATIONS, differences.changesIcu);
-  const indexes = await namesOf(OUTDATED_INDEXES, changed, differences.changesBpchar);
+  const indexes = await namesOf(OUTDATED_INDEXES, changed, differences.changesBpchar, differences.losesLz4);
   for (const name of indexes) {
     await client.query(`REINDEX INDEX ${name}`).catch((error: unknown) => {
       if (!(error instanceof DatabaseError)) throw error;
@@ -169,14 +206,9 @@ async function rebuildIn(client: Client, database: string, differences: BuildDif
       WHERE datname = current_database()`);
   }
   await client.query(`SELECT pg_import_system_collations('pg_catalog')`);
-  const partitioned = await namesOf(RANGE_PARTITIONED, changed);
   return [
     ...(indexes.length > 0 ? [`rebuilt in database ${database}: ${listed(indexes)}`] : []),
-    ...partitioned.map(
-      (name) =>
-        `table ${name} in database ${database} is partitioned by ranges of text whose order may have changed: ` +
-        'check that each row is within the bounds of its partition',
-    ),
+    ...(await checkCollatedRows(client, database, changed)),
   ];
 }
 

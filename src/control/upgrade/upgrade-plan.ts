@@ -83,7 +83,7 @@ export async function rejectObstacles(
     const available = await computeAdmin.extensions(pgVersion, pgBuild);
     const byAdvice = Map.groupBy(
       inventory.extensions.filter(({ name }) => !available.some((each) => each.name === name)),
-      ({ name }) => adviceForMissing(name, pgVersion, config.extensionBuilds),
+      ({ name }) => adviceForMissing(name, pgVersion, pgBuild, config.extensionBuilds),
     );
     return [...byAdvice].flatMap(([advice, missing]) =>
       naming(
@@ -141,10 +141,16 @@ async function rejectedSettings(
   return rejected;
 }
 
-function adviceForMissing(extension: string, pgVersion: number, builds: readonly PackageBuild[]): string {
+function adviceForMissing(
+  extension: string,
+  pgVersion: number,
+  pgBuild: string | null,
+  builds: readonly PackageBuild[],
+): string {
+  const target = `--pg-version ${pgVersion}${pgBuild === null ? '' : ` --pg-build ${pgBuild}`}`;
   const drop = 'drop them, or use your own Postgres build (--pg-bin-dir)';
   const name = builds.find((build) => `${extension}_`.startsWith(`${build.name}_`))?.name;
-  if (name === undefined) return drop;
+  if (name === undefined) return `compile them with "strata extensions install DIRECTORY ${target}", ${drop}`;
   const missing = describeMissingBuild(name, pgVersion, builds);
   return missing === undefined
     ? `run "${installCommandOf(name, pgVersion)}"`

@@ -125,7 +125,8 @@ export class UpgradedCopies implements Disposable {
       if (method !== 'reindex') await computeAdmin.finishUpgrade(spec.endpointId, from, this.#extensions);
       // pg_upgrade reuses index pages, and only names the outdated ones on bpchar. Without a recorded build, the agents
       // may be too old to rebuild.
-      if (method === 'reindex' || (method === 'pg_upgrade' && differences.changesIcu && toBuild !== null)) {
+      const isMisread = differences.changesIcu || differences.losesLz4;
+      if (method === 'reindex' || (method === 'pg_upgrade' && isMisread && toBuild !== null)) {
         const outdated = { ...differences, changesBpchar: method === 'reindex' && differences.changesBpchar };
         notes = [...notes, ...(await this.#until(job, spec, computeAdmin.rebuildIndexes(spec.endpointId, outdated)))];
       }

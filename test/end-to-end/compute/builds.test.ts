@@ -21,6 +21,27 @@ const WORDS = `CREATE TABLE words (id int PRIMARY KEY, word text COLLATE "en-x-i
     UNION ALL SELECT n, chr(n), chr(n) FROM generate_series(129280, 129791) AS n;
   CREATE INDEX words_icu ON words (word); CREATE INDEX words_plain ON words (plain);
   CREATE INDEX words_partial ON words (id) WHERE word < 'a'`;
+/** The row is too short for compression, but the index compresses its entry. */
+const LZ4_ENTRY = `SET default_toast_compression = lz4; CREATE TABLE urls (url text PRIMARY KEY);
+  INSERT INTO urls VALUES (repeat('ab', 500))`;
+const HASHED = `CREATE COLLATION ci (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+  CREATE TABLE t (word text COLLATE ci) PARTITION BY HASH (word);
+  CREATE TABLE t0 PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER 0);
+  CREATE TABLE t1 PARTITION OF t FOR VALUES WITH (MODULUS 2, REMAINDER 1);
+  INSERT INTO t SELECT 'user' || n FROM generate_series(1, 200) AS n`;
+/** An emoji that sorts after the letters in ICU 60, and before them in later versions. */
+const MOVED = 'chr(129402)';
+/** Valid on each build. The function fails if the superuser runs it. */
+const WELL_PLACED = `CREATE FUNCTION same(word text) RETURNS text IMMUTABLE LANGUAGE plpgsql
+    AS $$BEGIN ASSERT NOT (SELECT rolsuper FROM pg_roles WHERE rolname = current_user); RETURN word; END$$;
+  CREATE TABLE placed (n int, word varchar(9) COLLATE "en-x-icu" CHECK (same(word) >= 'a'))
+    PARTITION BY RANGE (same(word), n);
+  CREATE TABLE placed0 PARTITION OF placed FOR VALUES FROM (MINVALUE, MINVALUE) TO ('M', 0) PARTITION BY HASH (word);
+  CREATE TABLE placed00 PARTITION OF placed0 FOR VALUES WITH (MODULUS 1, REMAINDER 0);
+  CREATE TABLE placed1 PARTITION OF placed DEFAULT PARTITION BY LIST (word COLLATE "de-x-icu");
+  CREATE TABLE placed10 PARTITION OF placed1 FOR VALUES IN ('Z', NULL);
+  CREATE TABLE placed11 PARTITION OF placed1 DEFAULT;
+  INSERT INTO placed VALUES (1, 'b'), (2, 'Z'), (3, NULL), (4, 'x')`;
 
 void describe('builds of one Postgres major run side by side', { skip: noDebianPostgres }, () => {
   let platform: TestPlatform;
@@ -56,11 +77,12 @@ void describe('builds of one Postgres major run side by side', { skip: noDebianP
   });
 
   test('a change of build rebuilds the indexes whose collation changes, and history keeps its build', async () => {
-    await sql('first', WORDS);
+    await sql('first', `${WORDS}; ${WELL_PLACED}`);
     const [files, lsn] = [await sql('first', FILES), await sql('first', 'SELECT pg_current_wal_flush_lsn()')];
     await platform.cliJson(['branches', 'create', 'sibling', '--project', 'first']);
     const changed = await change('first', 'distribution', '--preserve-under-name', 'before');
     assert.match(changed.stdout, /rebuilt in database stratadb: public.words_icu, public.words_partial\n/);
+    assert.doesNotMatch(changed.stdout, /could not validate/);
     const kept = (await sql('first', FILES)).split('\n').filter((line) => files.split('\n').includes(line));
     assert.deepEqual(
       kept.map((line) => line.split('|')[0]),
@@ -88,29 +110,67 @@ void describe('builds of one Postgres major run side by side', { skip: noDebianP
 
   test('a build that cannot read the data is rejected, and the branch stays unchanged', async () => {
     await sql('debian', `SET default_toast_compression = lz4; CREATE TABLE pages AS SELECT repeat('long ', 5000) AS v`);
+    await sql(
+      'debian',
+      `CREATE TABLE nested AS SELECT ARRAY[pages] AS v FROM pages;
+      CREATE MATERIALIZED VIEW kept AS SELECT pages FROM pages; SET default_toast_compression = lz4;
+      CREATE VIEW wide AS SELECT '${'long '.repeat(5000)}' AS v`,
+    );
     await assert.rejects(change('debian', 'npm'), {
-      stderr: /to the build npm: it lacks LZ4 for rows of public.pages/,
+      stderr: /npm: it lacks LZ4 for rows of pg_rewrite, rows of public.kept, rows of public.nested, .* public.pages/,
     });
     assert.deepEqual(await buildsOf('debian'), { main: 'distribution' });
     assert.equal(await sql('debian', 'SELECT length(v) FROM pages'), '25000');
   });
 
-  test('a major upgrade to a build with another ICU rebuilds the indexes that use it', async () => {
+  test('a build without LZ4 gets new indexes in place of those that can have LZ4 entries', async () => {
+    await sql('debian', `DROP VIEW wide; DROP TABLE nested, pages CASCADE; ${LZ4_ENTRY}`);
+    await change('debian', 'npm');
+    assert.equal(await sql('debian', `INSERT INTO urls VALUES ('x'); SELECT count(*) FROM urls WHERE url > 'a'`), '2');
+  });
+
+  test('a change of build fails if its collations invalidate a partition or a constraint', async () => {
+    const ranges = `CREATE TABLE t (word text) PARTITION BY RANGE (word COLLATE "en-x-icu");
+      CREATE TABLE t0 PARTITION OF t FOR VALUES FROM ('a') TO`;
+    const cases = [
+      [HASHED, /table public.t in database stratadb has rows in public.t0 that belong in another .*: copy its rows/],
+      [
+        `${ranges} (MAXVALUE); INSERT INTO t VALUES (${MOVED});
+        ALTER TABLE t0 ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY`,
+        /table public.t .* has rows in public.t0/,
+      ],
+      [`${ranges} (${MOVED})`, /table public.t .*empty range bound/],
+      [
+        `CREATE TABLE t (word text COLLATE "en-x-icu" CHECK (word > 'a')); INSERT INTO t VALUES (${MOVED})`,
+        /constraint t_word_check of table public.t in database stratadb is violated/,
+      ],
+    ] as const;
+    for (const [setup, stderr] of cases) {
+      await sql('debian', `DROP TABLE IF EXISTS t; ${setup}`);
+      await assert.rejects(change('debian', 'distribution'), { stderr });
+    }
+    assert.equal((await buildsOf('debian'))['main'], 'npm');
+  });
+
+  test('a major upgrade to a build with another ICU and no LZ4 checks partitions and rebuilds indexes', async () => {
     await create('upgraded', '--pg-build', 'distribution');
-    await sql('upgraded', WORDS);
-    const { stdout } = await platform.cli([
-      'branches',
-      'upgrade',
-      'main',
-      '--to',
-      '17',
-      '--pg-build',
-      'npm',
-      '--project',
-      'upgraded',
-      '--yes',
-    ]);
-    assert.match(stdout, /rebuilt in database stratadb: public.words_icu, public.words_partial\n/);
+    await sql('upgraded', `${WORDS}; ${HASHED}; ${LZ4_ENTRY}`);
+    const upgrade = () =>
+      platform.cli([
+        'branches',
+        'upgrade',
+        'main',
+        '--to',
+        '17',
+        '--pg-build',
+        'npm',
+        '--project',
+        'upgraded',
+        '--yes',
+      ]);
+    await assert.rejects(upgrade(), { stderr: /table public.t in database stratadb has rows in public.t0/ });
+    await sql('upgraded', 'DROP TABLE t');
+    assert.match((await upgrade()).stdout, /stratadb: .*public.urls_pkey, public.words_icu, public.words_partial/);
   });
 
   test('--pg-bin-dir gives its build to new projects and to unrecorded ones, but moves no other', async () => {
