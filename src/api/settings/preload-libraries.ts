@@ -45,6 +45,11 @@ const NEED_PRELOADING = [
  * it creates the extension in a schema of Strata's choice.
  */
 export function librariesFor(extensions: readonly string[], preloaded?: string | null): string[] {
-  const names = new Set([...NEED_PRELOADING, ...(preloaded ?? '').split(/[\s,"]+|\$libdir\/|\.so\b/)]);
+  const names = new Set([...NEED_PRELOADING, ...libraryNames(preloaded)]);
   return extensions.filter((name) => names.has(name) && name !== STATEMENT_STATISTICS);
+}
+
+/** Returns the names in a value of `shared_preload_libraries`. */
+export function libraryNames(preloaded?: string | null): string[] {
+  return (preloaded ?? '').split(/[\s,"]+|\$libdir\/|\.so\b/).filter((name) => name !== '');
 }

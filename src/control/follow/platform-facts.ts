@@ -25,6 +25,7 @@ export function platformFacts(context: ControlContext, pgBuild?: PgBuildName): P
     pgVersions: config.availablePgVersions,
     builds: config.extensionBuilds,
     extensions: (pgVersion) => computeAdmin.extensions(pgVersion, pgBuild),
+    preloadLibraries: (pgVersion) => computeAdmin.preloadLibraries(pgVersion, pgBuild),
     icuCollations: async (pgVersion) => {
       const obstacle = clusterVersionObstacle(metadata, COLLATIONS_CLUSTER_VERSION);
       if (obstacle === undefined) return computeAdmin.icuCollations(pgVersion, pgBuild);

@@ -8,6 +8,7 @@ import { poolerProviderOf } from './providers.ts';
 
 const PLATFORM: PlatformFacts = {
   pgVersions: [15, 17, 18],
+  preloadLibraries: async () => [],
   hasLz4: async () => true,
   icuCollations: async () => ({ 'und-x-icu': '1.1' }),
   builds: [{ name: 'hstore', version: '1', pgVersion: 17 }],

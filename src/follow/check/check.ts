@@ -7,8 +7,7 @@ import type { Extension, PackageBuild } from '../../api/settings/extensions.ts';
 import type { ExclusionNames, FollowCheck } from '../../api/v2/follow/follows.ts';
 import { librariesFor } from '../../api/settings/preload-libraries.ts';
 import { StrataError } from '../../base/errors.ts';
-import { checkPhysical } from '../physical/check.ts';
-import type { PlatformBuilds } from '../physical/contents.ts';
+import { checkPhysical, type PhysicalCheck, type PhysicalPlatform } from '../physical/check.ts';
 import { sourceLabel } from '../source/source-connection.ts';
 import { dedicatedRoleSql } from './dedicated-role.ts';
 import { dependentFindings, followedTables, logicalFindings, longSnapshotFindings } from './logical-findings.ts';
@@ -31,7 +30,7 @@ export interface CheckRequest {
   readonly exclusions: ExclusionNames;
 }
 
-export interface PlatformFacts extends PlatformBuilds {
+export interface PlatformFacts extends PhysicalPlatform {
   readonly builds: readonly PackageBuild[];
   extensions(pgVersion: number): Promise<readonly Extension[]>;
   /** Returns the facts of each build that the branch could get, the preferred one first. */
@@ -45,8 +44,13 @@ export interface Candidate extends Omit<PlatformFacts, 'candidates'> {
 export interface CheckResult {
   readonly report: FollowCheck;
   readonly exclusions: FollowExclusions;
-  /** The libraries that a logical copy must preload for its extensions. */
+  /** The libraries that the copy must preload for its extensions. */
   readonly libraries: readonly string[];
+}
+
+/** The result of checking one method with one build. */
+interface Fit extends PhysicalCheck {
+  readonly pgBuild?: string | undefined;
 }
 
 const CREATED: Readonly<Record<FollowMethod, readonly string[]>> = {
@@ -63,11 +67,17 @@ export async function checkSource(request: CheckRequest, platform: PlatformFacts
   const lost = facts.tables.filter(({ label }) => dependents.some((d) => d.type === 'table' && d.identity === label));
   const leftOut = { ...exclusions, tables: [...exclusions.tables, ...lost] };
   const pgVersion = request.pgVersion ?? platform.pgVersions.toSorted((a, b) => a - b).find((v) => v >= facts.major);
-  const findingsOf = {
-    logical: (build: Candidate) => logical({ source, facts, exclusions, dependents }, leftOut, pgVersion, build),
+  const extensions = facts.extensions.flatMap(({ name, schema }) =>
+    exclusions.extensions.includes(name) || exclusions.schemas.includes(schema) ? [] : name,
+  );
+  const checks = {
+    logical: async (build: Candidate) => ({
+      findings: await logical({ source, facts, exclusions, dependents }, leftOut, pgVersion, build),
+      libraries: librariesFor(extensions, facts.preloadedLibraries),
+    }),
     physical: (build: Candidate) => physical(request, facts, build),
   };
-  const pgBuilds = new Map<FollowMethod, string | undefined>();
+  const fits = new Map<FollowMethod, Fit>();
   const asked = request.method === undefined ? (['logical', 'physical'] as const) : [request.method];
   const methods = await Promise.all(
     asked.map(async (method) => {
@@ -75,12 +85,9 @@ export async function checkSource(request: CheckRequest, platform: PlatformFacts
       const isOffered = major !== undefined && major === pgVersion && platform.pgVersions.includes(major);
       const kept = request.present?.pgVersion === major ? request.present?.pgBuild : undefined;
       const candidates = isOffered ? await platform.candidates?.(major, request.pgBuild, kept) : undefined;
-      const { pgBuild, findings } = await bestFit(
-        candidates?.length ? candidates : [platform],
-        findingsOf[method],
-        kept,
-      );
-      pgBuilds.set(method, pgBuild);
+      const fit = await bestFit(candidates?.length ? candidates : [platform], checks[method], kept);
+      fits.set(method, fit);
+      const { findings } = fit;
       const isPossible = findings.every(({ kind }) => kind !== 'obstacle');
       return {
         method,
@@ -91,7 +98,7 @@ export async function checkSource(request: CheckRequest, platform: PlatformFacts
     }),
   );
   const method = methods.find((each) => each.is_possible)?.method;
-  const pgBuild = method && pgBuilds.get(method);
+  const { pgBuild, libraries = [] } = (method && fits.get(method)) ?? {};
   const tables = followedTables(facts, leftOut).filter(({ isPartitioned }) => !isPartitioned);
   const report = {
     source: sourceLabel(source),
@@ -103,24 +110,20 @@ export async function checkSource(request: CheckRequest, platform: PlatformFacts
     methods,
     role_sql: dedicatedRoleSql(facts, followedTables(facts, leftOut)),
   };
-  const extensions = facts.extensions.flatMap(({ name, schema }) =>
-    exclusions.extensions.includes(name) || exclusions.schemas.includes(schema) ? [] : name,
-  );
-  const libraries = method === 'logical' ? librariesFor(extensions, facts.preloadedLibraries) : [];
   return { report, exclusions, libraries };
 }
 
 /** Returns `kept` if it has no obstacles, or else the first build with the fewest obstacles and then warnings. */
 async function bestFit(
   builds: readonly Candidate[],
-  check: (build: Candidate) => Promise<readonly FollowFinding[]>,
+  check: (build: Candidate) => Promise<Fit>,
   kept: string | undefined,
-) {
+): Promise<Fit> {
   const results = [];
   for (const build of builds) {
-    const findings = await check(build);
+    const { findings, libraries } = await check(build);
     const obstacleCount = findings.filter(({ kind }) => kind === 'obstacle').length;
-    results.push({ pgBuild: build.pgBuild, findings, obstacleCount });
+    results.push({ pgBuild: build.pgBuild, findings, libraries, obstacleCount });
     if (findings.length === 0 || (obstacleCount === 0 && build.pgBuild === kept)) break;
   }
   return results.toSorted((a, b) => a.obstacleCount - b.obstacleCount || a.findings.length - b.findings.length)[0]!;
@@ -168,20 +171,20 @@ async function physical(
   { source, exclusions, pgVersion }: CheckRequest,
   facts: SourceFacts,
   platform: PlatformFacts,
-): Promise<readonly FollowFinding[]> {
-  const obstacle = (message: string): FollowFinding[] => [{ kind: 'obstacle', message }];
+): Promise<Fit> {
+  const obstacle = (message: string): Fit => ({ findings: [{ kind: 'obstacle', message }], libraries: [] });
   if (Object.values(exclusions).some((names) => names.length > 0)) {
     return obstacle('the physical method copies every page, so it cannot exclude anything');
   }
   if (pgVersion !== undefined && pgVersion !== facts.major) {
     return obstacle(`the physical method keeps the source's version, Postgres ${facts.major}`);
   }
-  const findings = await checkPhysical(source, platform).catch((error: unknown) =>
+  const fit = await checkPhysical(source, platform).catch((error: unknown) =>
     obstacle(`could not check the source: ${(error as Error).message}`),
   );
   // For a managed service, report a single obstacle, because its users cannot follow advice such as editing
   // pg_hba.conf.
-  if (!isKnownService(facts.provider) || findings.every(({ kind }) => kind !== 'obstacle')) return findings;
+  if (!isKnownService(facts.provider) || fit.findings.every(({ kind }) => kind !== 'obstacle')) return fit;
   return obstacle(`${PROVIDER_NAMES[facts.provider]} allows no physical replication`);
 }
 

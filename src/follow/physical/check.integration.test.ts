@@ -18,11 +18,12 @@ after(() => source?.[Symbol.asyncDispose]());
 async function check(pgVersions = [17]): Promise<string> {
   const platform = {
     pgVersions,
+    preloadLibraries: async () => [],
     hasLz4: async () => false,
     icuCollations: async () => ({}),
     extensions: () => Promise.resolve([{ name: 'citext' }]),
   };
-  const findings = await checkPhysical(readSourceConnection(source.url()), platform);
+  const { findings } = await checkPhysical(readSourceConnection(source.url()), platform);
   return findings.map(({ kind, message }) => `${kind}: ${message}`).join('\n');
 }
 
@@ -48,6 +49,15 @@ test('physical following checks extensions and unlogged tables in every accessib
   assert.match(findings, /warning: unlogged tables have no WAL, so 2 tables will be empty/);
   assert.match(findings, /warning: these databases are copied, but reject the check.*: private$/m);
   assert.match(findings, /warning: branches do not preload the source's libraries: pg_stat_statements/);
+});
+
+test('the check names a library that an extension of any database needs, and that cannot be preloaded', async () => {
+  await asSuperuser(
+    `CREATE EXTENSION tcn; UPDATE pg_extension SET extname = 'pgaudit' WHERE extname = 'tcn'`,
+    'postgres',
+  );
+  assert.match(await check(), /warning: extensions need these libraries, .* not installed or not allowed.*: pgaudit$/m);
+  await asSuperuser('DROP EXTENSION pgaudit', 'postgres');
 });
 
 test('a missing locale or a reserved role prevents physical following; a collation version only warns', async () => {

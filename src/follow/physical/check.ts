@@ -4,6 +4,7 @@
  */
 import { DatabaseError } from 'pg';
 import type { FollowFinding, SourceConnection } from '../../api/follow/follower.ts';
+import { JOB_SCHEDULER, librariesFor, libraryNames } from '../../api/settings/preload-libraries.ts';
 import { WAL_PAGE_SIZE, WAL_SEGMENT_SIZE } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import { BLOCKS_PER_SEGMENT } from '../../postgres/relation.ts';
@@ -12,6 +13,17 @@ import { connectToSource, parametersOf, readCatalogs } from '../source/connect.t
 import { NAME_THE_STANDBYS, synchronousStandbyProblem } from '../source/synchronous-standbys.ts';
 import { inspectContents, type Inspection, type PlatformBuilds } from './contents.ts';
 import { DROP_TABLESPACES } from './halt.ts';
+
+export interface PhysicalPlatform extends PlatformBuilds {
+  /** Returns the libraries that are installed and allowed. */
+  preloadLibraries(pgVersion: number): Promise<readonly { readonly name: string }[]>;
+}
+
+export interface PhysicalCheck {
+  readonly findings: readonly FollowFinding[];
+  /** The libraries that the copy must preload for the extensions of its databases. */
+  readonly libraries: readonly string[];
+}
 
 interface Facts {
   readonly version: string;
@@ -48,7 +60,7 @@ const FACTS = `
     ARRAY(SELECT spcname::text FROM pg_tablespace WHERE spcname !~ '^pg_' ORDER BY 1) AS tablespaces,
     ARRAY(SELECT rm_name FROM pg_get_wal_resource_managers() WHERE NOT rm_builtin) AS "resourceManagers"`;
 
-export async function checkPhysical(source: SourceConnection, platform: PlatformBuilds): Promise<FollowFinding[]> {
+export async function checkPhysical(source: SourceConnection, platform: PhysicalPlatform): Promise<PhysicalCheck> {
   const { pgVersions } = platform;
   const major = await readCatalogs(source, async (client) => {
     const version = await client.query<{ server_version_num: string }>('SHOW server_version_num');
@@ -56,15 +68,22 @@ export async function checkPhysical(source: SourceConnection, platform: Platform
   });
   if (!pgVersions.includes(major)) {
     const message = `the source runs Postgres ${major}, but a physical copy needs one of ${pgVersions.join(', ')}`;
-    return [obstacle(message, USE_LOGICAL)];
+    return { findings: [obstacle(message, USE_LOGICAL)], libraries: [] };
   }
   const facts = await readCatalogs(source, async (client) => (await client.query<Facts>(FACTS, [SETTINGS])).rows[0]!);
-  return [
+  const inspection = await inspectContents(source, major, platform);
+  const preloaded = facts.settings['shared_preload_libraries'];
+  // The cutover adds the scheduler. Before that, it would start the jobs of the database `postgres` after `unfollow`.
+  const libraries = librariesFor(inspection.extensions, preloaded).filter((name) => name !== JOB_SCHEDULER);
+  const available = libraries.length === 0 ? [] : await platform.preloadLibraries(major);
+  const findings = [
     ...checkBuild(facts, major),
     ...(await checkReplication(source, facts)),
     ...checkContents(facts),
-    ...checkDatabases(source, await inspectContents(source, major, platform)),
+    ...checkLibraries(libraryNames(preloaded), libraries, available),
+    ...checkDatabases(source, inspection),
   ];
+  return { findings, libraries };
 }
 
 function checkBuild({ version, catalogVersion, settings }: Facts, major: number): FollowFinding[] {
@@ -109,7 +128,7 @@ async function checkReplication(source: SourceConnection, facts: Facts): Promise
   return findings;
 }
 
-function checkContents({ tablespaces, resourceManagers, hasReservedRole, settings }: Facts) {
+function checkContents({ tablespaces, resourceManagers, hasReservedRole }: Facts) {
   const findings: FollowFinding[] = [];
   if (tablespaces.length > 0) {
     const message = `the source has tablespaces (${tablespaces.join(', ')}), which are not supported`;
@@ -120,11 +139,29 @@ function checkContents({ tablespaces, resourceManagers, hasReservedRole, setting
     findings.push(obstacle(message, USE_LOGICAL));
   }
   if (hasReservedRole) findings.push(obstacle(`Strata reserves the role name ${RESERVED_ROLE}`, 'rename that role'));
-  if (settings['shared_preload_libraries']) {
-    const message = `branches do not preload the source's libraries: ${settings['shared_preload_libraries']}`;
-    findings.push({ kind: 'warning', message, fix: "enable those that you need in the project's settings" });
-  }
   return findings;
+}
+
+function* checkLibraries(
+  preloaded: readonly string[],
+  needed: readonly string[],
+  available: readonly { readonly name: string }[],
+): Generator<FollowFinding> {
+  const missing = needed.filter((each) => !available.some(({ name }) => name === each));
+  if (missing.length > 0) {
+    const message =
+      'extensions need these libraries, which are not installed or not allowed, so children may reject connections ' +
+      `and the cutover may fail: ${missing.join(', ')}`;
+    const fix =
+      `install them, and run "strata extensions allow ${missing.join(' ')}"; ` +
+      'if the project exists by then, add them with "strata projects update PROJECT --preload"';
+    yield { kind: 'warning', message, fix };
+  }
+  const others = preloaded.filter((name) => !needed.includes(name));
+  if (others.length > 0) {
+    const message = `branches do not preload the source's libraries: ${others.join(', ')}`;
+    yield { kind: 'warning', message, fix: "enable those that you need in the project's settings" };
+  }
 }
 
 function* checkDatabases(source: SourceConnection, inspection: Inspection): Generator<FollowFinding> {

@@ -32,6 +32,8 @@ export interface Inspection {
   readonly databases: readonly string[];
   /** The databases that reject the source's role. */
   readonly unread: readonly string[];
+  /** The extensions of the databases that were read. */
+  readonly extensions: readonly string[];
   readonly unloggedCount: number;
   readonly findings: readonly FollowFinding[];
 }
@@ -98,6 +100,7 @@ export async function inspectContents(
   return {
     databases: databases.map(({ name }) => name),
     unread: names.filter((name) => !found.has(name)),
+    extensions: [...new Set(contents.flatMap((each) => each.extensions))],
     unloggedCount: contents.reduce((sum, each) => sum + each.unloggedCount, 0),
     findings: [
       ...buildFindings(contents, major, installed),

@@ -1,7 +1,7 @@
-/** Follows a source that has pg_cron jobs, in a project that preloads the scheduler. */
+/** Follows sources whose extensions need preloaded libraries. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { DEBIAN_BIN_DIR, noDebianCron } from '../../clients/programs.ts';
+import { DEBIAN_BIN_DIR, noDebianCron, noDebianExtensions } from '../../clients/programs.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { onOneMachine, PhysicalFollow } from './physical-follow.ts';
@@ -29,4 +29,23 @@ test("the source's pg_cron jobs run after the cutover, but not in a child", { sk
   await cutover().catch(cutover);
   const { stdout } = await platform.cli(['connection-string', 'prod', '--project', 'prod', '--database', 'postgres']);
   await waitUntil(async () => (await platform.psql(JOBS, stdout.trim())) === '1|t|1', 'the job has run');
+});
+
+test('a physical copy preloads the libraries of its extensions', { skip: noDebianExtensions }, async (context) => {
+  const args = ['--pg-version', '15', '--pg-bin-dir', DEBIAN_BIN_DIR, '--allow-extensions', 'pgaudit'];
+  const platform = await TestPlatform.start({ args });
+  context.after(() => platform.destroy());
+  const settings = { shared_preload_libraries: 'pg_cron,pgaudit' };
+  await using source = await FollowedSource.create({ version: 15, pgBinDir: DEBIAN_BIN_DIR, settings });
+  // The extensions are not in the database that the connection string names.
+  await source.sql('CREATE EXTENSION pgaudit; CREATE EXTENSION pg_cron', 'postgres', 'postgres');
+  const follow = await PhysicalFollow.start(onOneMachine(platform), source.url(), 'prod');
+  await follow.catchUp(source);
+  const libraries = 'SHOW shared_preload_libraries';
+  await using child = await follow.child();
+  assert.equal(await child.value(libraries, 'postgres'), 'pgaudit');
+  const cutover = () => platform.cli(['follow', 'cutover', 'prod', '--yes', '--accept-notes']);
+  await cutover().catch(cutover);
+  const { stdout } = await platform.cli(['connection-string', 'prod', '--project', 'prod']);
+  assert.equal(await platform.psql(libraries, stdout.trim()), 'pgaudit,pg_cron');
 });
