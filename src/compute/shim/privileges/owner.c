@@ -368,6 +368,8 @@ static void on_access(int access, Oid catalog, Oid object, int part, void *argum
 {
 	if (next_access != NULL)
 		next_access(access, catalog, object, part, argument);
+	if (access == OAT_FUNCTION_EXECUTE)
+		scheduler_before_call(object);
 	ObjectAccessNamespaceSearch *search = argument;
 	/*
 	 * Prevent a database's owner from hijacking the queries that a preloaded library runs as the superuser. When

@@ -57,6 +57,8 @@ void role_load(void);
  * statement, or 0.
  */
 int scheduler_prepare(const char *extension);
+/* Call this before a function is executed, if pg_cron is preloaded. */
+void scheduler_before_call(Oid function);
 
 /* --- script.c --- */
 

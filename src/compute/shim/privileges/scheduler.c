@@ -4,6 +4,8 @@
  * `cron.database_name`. The shim lifts both conditions for a session that restores a schema. Like Postgres, it
  * recognizes such a session by `check_function_bodies = off`.
  *
+ * A job that is scheduled in such a copy belongs to the copy's database, so that it can run there later.
+ *
  * Only the session is affected. The scheduler, if there is one, stays in its own database.
  */
 #include <setjmp.h>
@@ -45,4 +47,27 @@ int scheduler_prepare(const char *extension)
 	set_config_option_ext("cron.database_name", get_database_name(MyDatabaseId), PGC_POSTMASTER, PGC_S_SESSION,
 	                      BOOTSTRAP_SUPERUSERID, GUC_ACTION_SAVE, true, ERROR, false);
 	return level;
+}
+
+/* Frees `name`, which is NULL for an object that has been dropped. */
+static bool is_named(char *name, const char *expected)
+{
+	if (name == NULL)
+		return false;
+	bool is_equal = strcmp(name, expected) == 0;
+	pfree(name);
+	return is_equal;
+}
+
+/*
+ * cron.schedule gives a job the database in `cron.database_name`, which it takes for the current one. On a branch that
+ * runs no jobs, the setting names "postgres" instead, so it is corrected until the transaction ends.
+ */
+void scheduler_before_call(Oid function)
+{
+	if (function < FirstNormalObjectId || IsInParallelMode() || !is_named(get_func_name(function), "schedule") ||
+	    !is_named(get_namespace_name(get_func_namespace(function)), "cron"))
+		return;
+	set_config_option_ext("cron.database_name", get_database_name(MyDatabaseId), PGC_POSTMASTER, PGC_S_SESSION,
+	                      BOOTSTRAP_SUPERUSERID, GUC_ACTION_LOCAL, true, ERROR, false);
 }
