@@ -4,6 +4,7 @@
  */
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
+import { IS_EXTENSION_HISTORY } from '../../postgres/extension-history.ts';
 import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { inScope } from './scope.ts';
@@ -183,12 +184,13 @@ const tablesWhere = (condition: string): string => `SELECT json_build_object(
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
   WHERE c.relkind IN ('r', 'p') AND ${condition}
   ORDER BY n.nspname, c.relname`;
-const TABLES = tablesWhere(`NOT c.relispartition AND c.relpersistence = 'p' AND ${IS_USERS}`);
+const HAS_COMPARED_DATA = `c.relpersistence = 'p' AND ${IS_USERS} AND NOT ${IS_EXTENSION_HISTORY}`;
+const TABLES = tablesWhere(`NOT c.relispartition AND ${HAS_COMPARED_DATA}`);
 
 const SEQUENCES = `SELECT json_build_object(
     'schema', n.nspname, 'name', c.relname, 'relfilenode', c.relfilenode::int8)::text
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-  WHERE c.relkind = 'S' AND c.relpersistence = 'p' AND ${IS_USERS}
+  WHERE c.relkind = 'S' AND ${HAS_COMPARED_DATA}
   ORDER BY n.nspname, c.relname`;
 
 /** Selects a note for each relation whose rows a diff or merge does not compare, ordered by name. */

@@ -148,10 +148,11 @@ describe('pg_cron runs jobs without superuser rights, and not on child branches'
     await startAnew();
     await waitUntil(isDone('count(*) = 2 FROM done'), 'the job has run in the original');
     await platform.psql(
-      `CREATE TABLE made (n int); SELECT cron.schedule_in_database('new', '* * * * *', ` +
-        `'INSERT INTO public.made VALUES (1)', 'stratadb')`,
+      `CREATE TABLE made (n int); SELECT cron.schedule('new', '* * * * *', 'INSERT INTO public.made VALUES (1)')`,
       dev,
     );
+    const where = `SELECT database, current_setting('cron.database_name') FROM cron.job WHERE jobname = 'new'`;
+    assert.equal(await platform.psql(where, dev), 'stratadb|postgres');
     assert.equal(await platform.psql('SELECT count(*) FROM done', dev), '1');
     await platform.cli(['branches', 'merge', 'dev']);
     assert.equal(await platform.psql(`SELECT string_agg(jobname, ' ' ORDER BY jobname) FROM cron.job`), 'mine new');
@@ -160,6 +161,20 @@ describe('pg_cron runs jobs without superuser rights, and not on child branches'
     const { id } = await platform.cliJson<{ id: string }>(['endpoints', 'create', 'main', '--read-only']);
     const { stdout } = await platform.cli(['connection-string', id]);
     assert.equal(await platform.psql('SELECT count(*) FROM cron.job', stdout.trim()), '2');
+  });
+
+  test('diffs and merges omit the history of pg_cron jobs', async () => {
+    const ran = await branch(platform, 'ran');
+    const record = (text: string) => `INSERT INTO cron.job_run_details (runid, command) VALUES (9000, '${text}')`;
+    await platform.psql(record('parent'));
+    await platform.psql(`${record('child')}; SELECT setval('cron.runid_seq', 9000); CREATE TABLE feature ()`, ran);
+    const { stdout } = await platform.cli(['branches', 'diff', 'ran']);
+    assert.match(stdout, /feature/);
+    assert.doesNotMatch(stdout, /job_run_details|runid_seq/);
+    await platform.cli(['branches', 'merge', 'ran']);
+    const merged = `SELECT command, (SELECT last_value < 9000 FROM cron.runid_seq), to_regclass('feature')
+      FROM cron.job_run_details WHERE runid = 9000`;
+    assert.equal(await platform.psql(merged), 'parent|t|feature');
   });
 
   test("a restricted child omits pg_cron jobs with passwords, and merging it keeps the parent's jobs", async () => {

@@ -1,7 +1,6 @@
 /** SQL for the *configuration* of extensions: the tables and sequences that they mark for pg_dump (`extconfig`). */
+import { IS_EXTENSION_HISTORY } from '../../../postgres/extension-history.ts';
 
-/** pg_cron writes its history all the time, so following it would never end, and no cutover could find a pause. */
-const HISTORY = `extname = 'pg_cron' AND relname IN ('job_run_details', 'runid_seq')`;
 /** The rows of a table pass through the worker's memory. */
 const MEGABYTES_MAX = 256;
 
@@ -14,7 +13,7 @@ const MARKED = `SELECT c.*, format('%I.%I', nspname, relname) AS name, condition
       WHERE classid = 'pg_class'::regclass AND refclassid = classid AND refobjid = ANY (extconfig)
         AND objid <> ALL (extconfig)) AS marked (relation, condition)
     JOIN pg_class c ON c.oid = relation JOIN pg_namespace n ON n.oid = relnamespace
-  WHERE relkind IN ('r', 'S') AND relpersistence = 'p' AND NOT (${HISTORY})
+  WHERE relkind IN ('r', 'S') AND relpersistence = 'p' AND NOT ${IS_EXTENSION_HISTORY}
     AND (c.tableoid, c.oid) NOT IN (SELECT * FROM excluded) AND c.oid NOT IN (SELECT oid FROM followed)`;
 
 /** Selects the relations that can be copied, for use after `withScope`. */
