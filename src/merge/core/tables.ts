@@ -4,7 +4,7 @@
  */
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
-import { IS_EXTENSION_HISTORY } from '../../postgres/extension-history.ts';
+import { IS_EXTENSION_HISTORY } from '../../postgres/catalog/extension-history.ts';
 import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { inScope } from './scope.ts';

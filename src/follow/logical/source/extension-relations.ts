@@ -1,5 +1,5 @@
 /** SQL for the *configuration* of extensions: the tables and sequences that they mark for pg_dump (`extconfig`). */
-import { IS_EXTENSION_HISTORY } from '../../../postgres/extension-history.ts';
+import { IS_EXTENSION_HISTORY } from '../../../postgres/catalog/extension-history.ts';
 
 /** The rows of a table pass through the worker's memory. */
 const MEGABYTES_MAX = 256;
