@@ -80,7 +80,7 @@ export async function checkCollatedRows(client: Client, database: string, change
     throw new StrataError(
       'conflict',
       `table ${table.name} in database ${database} ${problem}: copy its rows to a table without partitions, drop it, ` +
-        'try again, and then partition the rows anew',
+        'try again, and then partition the rows again',
     );
   }
   const notes: string[] = [];
