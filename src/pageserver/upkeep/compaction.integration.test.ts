@@ -242,7 +242,15 @@ describe('compaction bounds the cost of reads and does not change their results'
     assert(replayCount <= CHAIN_RECORDS_MAX, `${replayCount} records`);
   });
 
-  test('during a large compaction, only unrelated timelines can be compacted', { timeout: 60_000 }, async () => {
+  test('during a large compaction, only unrelated timelines can be compacted', { timeout: 60_000 }, () =>
+    compactAlongside(RUNS_TO_MERGE),
+  );
+  test('a large merge that a caller has queued does not delay unrelated timelines', { timeout: 60_000 }, () =>
+    compactAlongside(RUNS_TO_MERGE - 1),
+  );
+
+  /** With too few runs for a compaction of its own, the large timeline is merged as by garbage collection. */
+  async function compactAlongside(largeRunCount: number): Promise<void> {
     const gate = Promise.withResolvers<void>();
     const begun = Promise.withResolvers<void>();
     const inline = inlineCompactor(replayPoke);
@@ -265,19 +273,20 @@ describe('compaction bounds the cost of reads and does not change their results'
       await timelines.create({ ...ids, timelineId: id(3) }),
     ];
     const child = await timelines.create({ ...ids, timelineId: id(4), ancestorTimelineId: id(2) });
-    const write = async (timeline: Timeline, bytes: number): Promise<void> => {
-      for (let i = 0; i < RUNS_TO_MERGE; i++) {
+    const write = async (timeline: Timeline, bytes: number, runCount = RUNS_TO_MERGE): Promise<void> => {
+      for (let i = 0; i < runCount; i++) {
         const lsn = timeline.lastRecordLsn + 8;
         timeline.put(databaseKey(1663, 5), lsn, encodeImage(randomBytes(bytes)));
         timeline.advance(lsn, lsn - 8);
         await timeline.flush();
       }
     };
-    await write(large, 8_000);
+    await write(large, 12_000, largeRunCount);
+    if (largeRunCount < RUNS_TO_MERGE) void timelines.compaction.merge(large, (runs) => runs);
     await begun.promise;
+    await write(small, 10);
     await write(child, 10);
     await write(root, 10);
-    await write(small, 10);
     while (deltaRuns(small.index.layers).length >= RUNS_TO_MERGE) await sleep(5);
     assert.deepEqual(merged, [id(3)]);
     assert.equal(deltaRuns(child.index.layers).length, RUNS_TO_MERGE);
@@ -288,7 +297,7 @@ describe('compaction bounds the cost of reads and does not change their results'
     for (const timeline of [root, large, small, child]) {
       assert(deltaRuns(timeline.index.layers).length < RUNS_TO_MERGE);
     }
-  });
+  }
 
   test("a failed compaction's layers are not removed while the index on disk may list them", async () => {
     await open();

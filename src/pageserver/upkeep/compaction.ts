@@ -196,18 +196,20 @@ export class Compaction {
   }
 
   #queueMerge(timeline: Timeline, choose: ChooseRuns): Promise<boolean> {
-    return this.#queue(async () => {
-      const runs = timeline.isStopped || this.#isClosed ? undefined : choose(deltaRuns(timeline.index.layers));
-      if (runs === undefined || runs.length === 0) return false;
-      try {
-        if (bytesOf(runs) > this.#largeBytes) this.#large = timeline;
-        this.#startSmall();
-        await this.#mergeRuns(timeline, runs);
-      } finally {
-        this.#large = undefined;
-      }
-      return true;
-    });
+    return this.#queue(() => this.#mergeChosen(timeline, choose));
+  }
+
+  async #mergeChosen(timeline: Timeline, choose: ChooseRuns): Promise<boolean> {
+    const runs = timeline.isStopped || this.#isClosed ? undefined : choose(deltaRuns(timeline.index.layers));
+    if (runs === undefined || runs.length === 0) return false;
+    try {
+      if (bytesOf(runs) > this.#largeBytes) this.#large = timeline;
+      this.#startSmall();
+      await this.#mergeRuns(timeline, runs);
+    } finally {
+      this.#large = undefined;
+    }
+    return true;
   }
 
   /**
@@ -238,8 +240,9 @@ export class Compaction {
 
   async #run(): Promise<void> {
     for (const timeline of this.#waiting) {
+      // The timeline stays in `#waiting` until its turn, so that it can be compacted alongside a large merge.
       // After a compaction, check whether the timeline needs another one. If so, it goes to the back of the queue.
-      await this.#takeTurn(timeline, () => this.#queueMerge(timeline, planMerge))
+      await this.#queue(() => this.#takeTurn(timeline, () => this.#mergeChosen(timeline, planMerge)))
         .then((isMerged) => isMerged && this.request(timeline))
         .catch((error: unknown) => this.#failed(timeline, error));
     }
