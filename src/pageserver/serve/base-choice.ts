@@ -108,7 +108,9 @@ function earliestBranchPoint(timeline: Timeline, lsn: Lsn): Lsn {
   for (const step of pathOf(timeline, lsn)) {
     if (step.lsn < floor) break;
     for (const retained of step.timeline.retainedLsns()) {
-      if (retained >= floor && retained <= step.lsn && retained < earliest) earliest = retained;
+      if (retained < floor || retained > step.lsn || retained >= earliest) continue;
+      // A lease can be inside a record, but a lender needs a base at the end of one (shim/lending/stamps.c).
+      if (resolveLsn(new Indexed(step.timeline), retained).endLsn === retained) earliest = retained;
     }
   }
   return earliest;
