@@ -84,7 +84,10 @@ function checkCommand(context: CliContext): Command {
     .argument('<file>', 'path of the rules file')
     .action(async (path: string, options: BranchOptions) => {
       const file = await readRules(context, path, { skipsBadRules: true });
-      const { api, params, branch } = await openBranch(context, options);
+      const { api, params, branch } = await openBranch(context, options).catch((error: unknown) => {
+        for (const mistake of file.mistakes) context.printError(printable(mistake));
+        throw error;
+      });
       await checkRules(api, { ...params, name: branch.name }, file, {
         onSampled: (problems, warnings) => {
           for (const warning of warnings) context.printError(printable(`warning: ${file.describe(warning)}`));
