@@ -1,7 +1,8 @@
 /**
  * Checks the layout of the repository: the direction of imports between directories (see layout.ts), import cycles,
- * directory sizes, line widths, meaningless names, default exports, links between Markdown pages, and the tables that
- * select tests. Prints each violation, and exits with code 1 if there is any. Tests may import anything.
+ * directory sizes, line widths, meaningless names, default exports, links between Markdown pages, instructions that
+ * would run npm's unrelated package, and the tables that select tests. Prints each violation, and exits with code 1 if
+ * there is any. Tests may import anything.
  */
 import { globSync, readFileSync } from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
@@ -21,6 +22,9 @@ const MAX_COLUMNS = 120;
 const EMPTY_NAMES = new Set(['utils', 'util', 'helpers', 'common', 'types', 'misc', 'index.ts']);
 /** Matches static and dynamic relative imports, including type-only imports. */
 const IMPORT = /(?:^(?:import|export|\})[^'"\n]*(?:from )?|\bimport\()'(\.[^']+\.tsx?)'/g;
+/** Matches a command that can download `strata` from npm, where that name belongs to an unrelated package. */
+const FOREIGN_PACKAGE =
+  /\b(?:npx|bunx|(?:npm|pnpm|yarn|bun) (?:exec|dlx|i|install|add))(?: (?!--no )-\S*)* strata(?![\w.-])/;
 
 const root = resolve(import.meta.dirname, '..');
 const source = join(root, 'src');
@@ -40,6 +44,7 @@ const violations = [
   ...forbidden,
   ...crowdedDirectories(),
   ...longLines(),
+  ...foreignPackageCommands(),
   ...tableViolations(testFiles),
   ...quickSuiteViolations(testFiles),
   // Report cycles only if there is no forbidden import, because one such import can close dozens of cycles.
@@ -112,6 +117,19 @@ function longLines(): string[] {
       .split('\n')
       .flatMap((text, index) => (isTooLong(text) ? [`${path}:${index + 1}: over ${MAX_COLUMNS} columns`] : []));
   });
+}
+
+function foreignPackageCommands(): string[] {
+  const files = globSync(['*.md', '{docs,deploy,examples,src}/**/*.{md,yaml,json,ts,tsx}'], {
+    exclude: ['**/node_modules', 'src/console/build'],
+  });
+  return files.flatMap((path) =>
+    readFileSync(path, 'utf8')
+      .split('\n')
+      .flatMap((text, index) =>
+        FOREIGN_PACKAGE.test(text) ? [`${path}:${index + 1}: can run npm's unrelated package: use npx --no --`] : [],
+      ),
+  );
 }
 
 function crowdedDirectories(): string[] {

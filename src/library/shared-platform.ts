@@ -28,7 +28,7 @@ export function sharedHost(origin: string, projectId: string): BrokerHost {
       // Omit the password: test output is often public, and the parent branch accepts the same password.
       const shown = Object.assign(new URL(url), { password: '' });
       // Strata's CLI runs only on Linux.
-      const run = process.platform === 'linux' ? 'run:\n  npx strata' : "run on the platform's host:\n  strata";
+      const run = process.platform === 'linux' ? 'run:\n  npx --no -- strata' : "run on the platform's host:\n  strata";
       return `  ${shown.href}\nTo get the password, ${run} connection-string ${name} --project ${projectId}`;
     },
   };

@@ -25,7 +25,7 @@ export function exitIfLingering(): void {
 
 /**
  * Calls back when the parent process exits. On SIGTERM, npm exits without forwarding the signal, but stopping `npm
- * start` or `npx strata start` should stop Strata.
+ * start` or `npx` should stop Strata.
  */
 function onceParentIsGone(callback: () => void): void {
   const parent = process.ppid;

@@ -32,7 +32,7 @@ const FLUSH_WAIT_MS = 3_000;
 
 export function privateHost(platform: Platform, dataDir: string, pgBinDir: string | undefined): BrokerHost {
   const options = ['--data-dir', dataDir, ...(pgBinDir === undefined ? [] : ['--pg-bin-dir', pgBinDir])];
-  const command = `npx strata test-platform ${options.map(quoteForShell).join(' ')}`;
+  const command = `npx --no -- strata test-platform ${options.map(quoteForShell).join(' ')}`;
   const connect = ({ endpointId }: Database): Promise<Client> =>
     connectAdmin({
       socketDir: join(runDirectoryOf(dataDir), endpointId),

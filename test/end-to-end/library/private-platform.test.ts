@@ -291,7 +291,7 @@ test('a failed test prints its changed rows, and a URL that works after a platfo
   assert.throws(() => findPlatform(dataDir), /not running/);
   assert(tombstonesBefore.length > 8 && tombstones().length < tombstonesBefore.length / 2);
 
-  const command = `exec "$0" ${/npx strata (.*)/.exec(report)![1]}`;
+  const command = `exec "$0" ${/npx --no -- strata (.*)/.exec(report)![1]}`;
   const holder = spawn('sh', ['-c', command, executable], { stdio: ['ignore', 'pipe', 'inherit'] });
   t.after(() => void holder.kill());
   await once(holder.stdout, 'data');

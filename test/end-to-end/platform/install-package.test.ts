@@ -30,7 +30,7 @@ describe('the npm package installs with only Node, npm, git and a C compiler', (
     for (const name of ['commander', 'fastify', 'preact']) {
       assert.match(licenses, new RegExp(`^${name} [\\d.]+ \\(MIT\\)\n\n.*MIT.*\n\nCopyright`, 'im'));
     }
-    await use(project, ['npx', 'strata', 'start'], ['npx', 'strata']);
+    await use(project, ['npx', '--no', '--', 'strata', 'start'], ['npx', '--no', '--', 'strata']);
     // Check that the native Node addon was built, because the proxy also starts without it.
     assert.match(readdirSync(join(project, '.strata')).join(), /strata-proxy-[\w-]+\.so/);
   });

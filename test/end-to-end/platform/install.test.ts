@@ -23,6 +23,6 @@ describe('Strata installs from git with only Node, npm, git and a C compiler', (
     const project = join(directory, 'project-from-git');
     mkdirSync(project);
     await run('npm', ['install', `git+file://${clone}`], { cwd: project, env });
-    await use(project, ['npx', 'strata', 'start'], ['npx', 'strata']);
+    await use(project, ['npx', '--no', '--', 'strata', 'start'], ['npx', '--no', '--', 'strata']);
   });
 });
