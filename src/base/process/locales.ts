@@ -6,6 +6,12 @@ import { existsSync } from 'node:fs';
 export const PROVIDED_LOCALE = 'en_US.UTF-8';
 
 let libc: { readonly glibcVersionRuntime?: string } | undefined;
+let hasCompilingFailed = false;
+
+/** Stops this process from counting on the provided locale. */
+export function recordLocaleFailure(): void {
+  hasCompilingFailed = true;
+}
 
 /** Returns true if computes can use the locale. */
 export function isLocaleInstalled(name: string): boolean {
@@ -13,6 +19,7 @@ export function isLocaleInstalled(name: string): boolean {
 }
 
 export function isProvidedLocale(name: string): boolean {
+  if (hasCompilingFailed) return false;
   if (process.env['STRATA_PROVIDE_LOCALE'] === 'off' || !/^en_US\.(?:UTF|utf)-?8$/.test(name)) return false;
   return ['/usr/bin/localedef', '/bin/localedef'].some(existsSync);
 }

@@ -15,7 +15,13 @@ import { promisify } from 'node:util';
 import { zstdDecompressSync } from 'node:zlib';
 import { renameDurably } from '../../base/disk/durable-file.ts';
 import { toStrataError } from '../../base/errors.ts';
-import { hostHasLocale, isProvidedLocale, libcVersion, PROVIDED_LOCALE } from '../../base/process/locales.ts';
+import {
+  hostHasLocale,
+  isProvidedLocale,
+  libcVersion,
+  PROVIDED_LOCALE,
+  recordLocaleFailure,
+} from '../../base/process/locales.ts';
 import { createPublicDirectory, packagesDirectory } from '../packages/directories.ts';
 
 const NAME = 'en_US.utf8';
@@ -33,12 +39,13 @@ export function provideLocale(warn: (text: string) => void): Promise<void> {
     if (!existsSync(directory)) await compileLocale(directory, existsSync(join(HOST_SOURCES, 'locales/en_US')));
     providedDirectory = directory;
   };
-  providing ??= provide().catch((error: unknown) =>
+  providing ??= provide().catch((error: unknown) => {
+    recordLocaleFailure();
     warn(
       `could not compile the locale ${PROVIDED_LOCALE} (${toStrataError(error).message}): if a database needs it, ` +
         'install it on this host, or set STRATA_EXTENSIONS_DIR to a writable directory',
-    ),
-  );
+    );
+  });
   return providing;
 }
 

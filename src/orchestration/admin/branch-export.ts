@@ -29,6 +29,7 @@ import { makeDirectories } from '../../base/disk/directories.ts';
 import { fsyncDirectory } from '../../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { createLog } from '../../base/log.ts';
+import { isProvidedLocale, PROVIDED_LOCALE } from '../../base/process/locales.ts';
 import { REMOVE_PLATFORM_SCHEMA } from '../../compute/admin/platform-schema.ts';
 import { optionalLauncher } from '../../compute/confinement/confinement.ts';
 import { countOrigins } from '../../compute/pgdata/data-directory.ts';
@@ -43,6 +44,8 @@ import { runInEachDatabase } from '../../compute/process/single-user.ts';
 import type { ExportedDirectory } from '../../api/exported-directory.ts';
 import { LsnLease } from '../../compute/pgdata/lsn-lease.ts';
 import { provideBuildOrFallback } from '../../compute/process/builds.ts';
+import { providedLocaleDirectory, provideLocale } from '../../compute/process/provided-locale.ts';
+import { databaseLocales } from '../../pageserver/import/database-locales.ts';
 import { decodeControlFile } from '../../postgres/control-file.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
@@ -149,6 +152,11 @@ async function exportInto(job: ExportJob): Promise<Omit<ExportedDirectory, 'path
     };
     const { shim, sharedMemoryDir } = job.file ?? {};
     const env: Record<string, string> = shim === undefined ? {} : { LD_PRELOAD: shim };
+    const locales = await provideDatabaseLocale(job);
+    // Only the shim finds the provided locale by itself.
+    if (locales !== undefined && shim === undefined) {
+      env['LOCPATH'] = [locales, process.env['LOCPATH']].filter(Boolean).join(':');
+    }
     const host = { user, runDir: job.runDir, ...job.file?.confinement };
     const launcher = await optionalLauncher(installation.binDir, host, job.onWarning);
     const launch = launcher && { launcher, writable: [staging] };
@@ -167,6 +175,24 @@ async function exportInto(job: ExportJob): Promise<Omit<ExportedDirectory, 'path
   } finally {
     lease.release();
   }
+}
+
+/** Returns the directory of the provided locale, if a database uses it and this host lacks its own. */
+async function provideDatabaseLocale({ staging, onWarning }: ExportJob): Promise<string | undefined> {
+  try {
+    if (![...databaseLocales(staging).keys()].some(isProvidedLocale)) return undefined;
+  } catch {
+    return undefined; // Leave it to Postgres to report a catalog that cannot be read.
+  }
+  await provideLocale(onWarning);
+  const directory = providedLocaleDirectory();
+  if (directory !== undefined) {
+    onWarning(
+      `a database uses the locale ${PROVIDED_LOCALE}, which this machine lacks: install it where Postgres will run, ` +
+        `or start Postgres with LOCPATH=${directory}`,
+    );
+  }
+  return directory;
 }
 
 async function writeRelations(
