@@ -217,10 +217,11 @@ export interface ComputeAdmin extends ScriptRunner {
   /** Lists the libraries that computes of this Postgres version can preload. */
   preloadLibraries(pgVersion: number, pgBuild?: PgBuildName): Promise<readonly PreloadLibrary[]>;
   /**
-   * Lists the Postgres builds of one major or, for null, of all. `ownDirs` are further bin directories to look in. This
-   * and the next two methods need cluster version 17.
+   * Lists the Postgres builds of one major or, for null, of all. `ownDirs` are further bin directories to look in. With
+   * `needsAllHosts`, the list is empty unless every agent of a cluster answers. This and the next two methods need
+   * cluster version 17.
    */
-  builds(pgVersion: number | null, ownDirs: readonly string[]): Promise<readonly PgBuild[]>;
+  builds(pgVersion: number | null, ownDirs: readonly string[], needsAllHosts?: boolean): Promise<readonly PgBuild[]>;
   /** Returns what the data of a running primary needs, but its build lacks. */
   buildObstacles(endpointId: string, differences: BuildDifferences): Promise<readonly string[]>;
   /** Rebuilds the indexes that another build has written and that a primary's build would misread. Returns notes. */

@@ -67,7 +67,7 @@ import type { BranchRow, EndpointRow, RoleRow, Metadata } from './metadata/metad
 import { Upgrades } from './upgrade/upgrades.ts';
 import { importAuditFile } from './audit/audit-file.ts';
 import { auditAutomaticChange, projectRemoval } from './audit/automatic-changes.ts';
-import { recordBuilds, trackOwnBuilds } from './core/pg-builds.ts';
+import { buildRecorder, recordBuilds, trackOwnBuilds } from './core/pg-builds.ts';
 
 const OWN_BUILDS_INTERVAL_MS = 30_000;
 
@@ -157,6 +157,7 @@ export class Control implements WakeService {
       question.kind === 'nodes' ? this.endpoints.nodes.answer(id) : answerQuestion(this, id, question, signal),
     );
     const mergeBasePins = new PinnedMergeBases(context, this.branches);
+    const recordDueBuilds = buildRecorder(context, OWN_BUILDS_INTERVAL_MS);
     this.dueWork = new ScheduledJobs(context.log, {
       'removal of temporary branches': () => this.branches.temporary.sweep(),
       'retention of merge bases': () => mergeBasePins.look(),
@@ -174,7 +175,7 @@ export class Control implements WakeService {
       'alignment of recovered shards': () => this.#recoveredShards.retry(),
       'recording of builds': () => {
         if (!context.config.hasStandbys) return;
-        context.operations.inBackground('recording of builds', recordBuilds(context));
+        context.operations.inBackground('recording of builds', recordDueBuilds());
         if (context.now() < this.#ownBuildsDueMs) return;
         this.#ownBuildsDueMs = context.now() + OWN_BUILDS_INTERVAL_MS;
         context.operations.inBackground('tracking of own builds', trackOwnBuilds(context));

@@ -25,3 +25,11 @@ test("a cluster's default build is one that every agent has", () => {
   assert.deepEqual(defaultsOf(WITH_DEBIAN, WITH_DEBIAN), ['distribution']);
   assert.deepEqual(defaultsOf(WITH_DEBIAN, WITHOUT), ['npm']);
 });
+
+test('a build whose ICU or features differ between the agents is not chosen', () => {
+  for (const changes of [{ libraries: { icu: '76' } }, { features: ['lz4'] as const }]) {
+    const other = [{ ...build('distribution', true), ...changes }, build('npm', false)];
+    const flags = combineBuilds([WITH_DEBIAN, other]).map((b) => `${b.name} ${b.isDefault} ${b.isChoosable}`);
+    assert.deepEqual(flags, ['distribution false false', 'npm true true']);
+  }
+});

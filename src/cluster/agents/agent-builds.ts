@@ -25,21 +25,27 @@ export function agentsWithBuild<Agent>(
 
 /**
  * Lists each build that some agent has. Strata chooses a build by itself only if all agents have it, so that any agent
- * can take over. If the agents prefer different builds, the default is their common fallback.
+ * can take over, and only if it has the same ICU and features on each. If the agents prefer different builds, the
+ * default is their common fallback.
  */
 export function combineBuilds(ofAgents: readonly (readonly PgBuild[])[]): PgBuild[] {
   const groups = [...Map.groupBy(ofAgents.flat(), ({ pgVersion, name }) => `${pgVersion} ${name}`).values()];
   const everywhere = (group: readonly PgBuild[], flag: 'isDefault' | 'isFallback' | 'isChoosable'): boolean =>
     group.length === ofAgents.length && group.every((build) => build[flag]);
+  const isUniform = (group: readonly PgBuild[]): boolean =>
+    new Set(group.map(({ libraries, features }) => `${libraries['icu']} ${features.toSorted().join()}`)).size === 1;
   return groups.map((group) => {
     const build = group.find(({ state }) => state !== 'installable') ?? group[0]!;
-    const isAgreed = groups.some((other) => other[0]!.pgVersion === build.pgVersion && everywhere(other, 'isDefault'));
+    const isAgreed = groups.some(
+      (other) => other[0]!.pgVersion === build.pgVersion && isUniform(other) && everywhere(other, 'isDefault'),
+    );
+    const reason = isAgreed ? build.reason : 'the agents prefer different builds';
     return {
       ...build,
       isFallback: everywhere(group, 'isFallback'),
-      isChoosable: everywhere(group, 'isChoosable'),
-      isDefault: everywhere(group, isAgreed ? 'isDefault' : 'isFallback'),
-      reason: isAgreed ? build.reason : 'the agents prefer different builds',
+      isChoosable: isUniform(group) && everywhere(group, 'isChoosable'),
+      isDefault: isUniform(group) && everywhere(group, isAgreed ? 'isDefault' : 'isFallback'),
+      reason: isUniform(group) ? reason : 'its ICU or its features differ between the agents',
     };
   });
 }

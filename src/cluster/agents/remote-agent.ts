@@ -181,15 +181,17 @@ function remoteAdmin({ link, table }: RemoteAgentOptions): ComputeAdmin {
     preloadLibraries: async (pgVersion, build) =>
       unite(await askEach(pgVersion, build, (admin) => admin.preloadLibraries(pgVersion, build))),
     // Do not wait for an agent, because a project can be created without one. All compute pods have the same image.
-    builds: async (...request) => {
+    builds: async (pgVersion, ownDirs, needsAllHosts = false) => {
       const asked = link
         .nodes('agent')
         .filter(takesComputes)
         .slice(0, table.pool === undefined ? undefined : 1);
       const lists = await Promise.all(
-        asked.map((node) => within(BUILDS_WAIT_MS, adminOf(node).builds(...request)).catch(() => undefined)),
+        asked.map((node) => within(BUILDS_WAIT_MS, adminOf(node).builds(pgVersion, ownDirs)).catch(() => undefined)),
       );
-      return combineBuilds(lists.filter((list) => Array.isArray(list)));
+      const answers = lists.filter((list) => Array.isArray(list));
+      const isPartial = table.pool === undefined && answers.length < link.nodes('agent').length;
+      return needsAllHosts && isPartial ? [] : combineBuilds(answers);
     },
     buildObstacles: async (id, differences) => at(id).buildObstacles(id, differences),
     rebuildIndexes: async (id, differences) => at(id).rebuildIndexes(id, differences),

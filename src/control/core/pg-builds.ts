@@ -17,16 +17,21 @@ import type { ControlContext } from './context.ts';
 type Context = Pick<ControlContext, 'metadata' | 'computeAdmin'>;
 
 /** Lists the builds that the hosts offer. Empty while a cluster has agents that ignore builds. */
-export async function offeredBuilds({ metadata, computeAdmin }: Context, pgVersion?: number, ownDirs: string[] = []) {
+export async function offeredBuilds(
+  { metadata, computeAdmin }: Context,
+  pgVersion?: number,
+  ownDirs: string[] = [],
+  needsAllHosts = false,
+) {
   if (clusterVersionObstacle(metadata, BUILDS_CLUSTER_VERSION) !== undefined) return [];
-  return computeAdmin.builds(pgVersion ?? null, ownDirs);
+  return computeAdmin.builds(pgVersion ?? null, ownDirs, needsAllHosts);
 }
 
 /** Also lists the operator's earlier builds that branches still use. */
-export function knownBuilds(context: Context, pgVersion?: number): Promise<readonly PgBuild[]> {
+export function knownBuilds(context: Context, pgVersion?: number, needsAllHosts = false): Promise<readonly PgBuild[]> {
   const recorded = context.metadata.all(db.selectFrom('branches').select('pg_build').distinct());
   const ownDirs = recorded.flatMap(({ pg_build: name }) => (name !== null && isAbsolute(name) ? name : []));
-  return offeredBuilds(context, pgVersion, ownDirs);
+  return offeredBuilds(context, pgVersion, ownDirs, needsAllHosts);
 }
 
 /**
@@ -40,18 +45,29 @@ export async function chooseBuild(
   requested: string | undefined,
   wanted: readonly BuildFeature[] = [],
 ): Promise<string | null> {
+  const known = await (requested === undefined ? offeredBuilds : knownBuilds)(context, pgVersion);
+  return chooseAmong(context, known, pgVersion, requested, wanted);
+}
+
+/** Chooses as `chooseBuild` does, for a caller that has the `known` builds of the major. */
+export function chooseAmong(
+  context: Context,
+  known: readonly PgBuild[],
+  pgVersion: number,
+  requested: string | undefined,
+  wanted: readonly BuildFeature[] = [],
+): string | null {
   if (requested === undefined) {
-    const builds = choosableBuilds(await offeredBuilds(context, pgVersion), pgVersion);
+    const builds = choosableBuilds(known, pgVersion);
     if (builds[0]?.isDefault !== true) return null;
     return (builds.find(({ features }) => wanted.every((each) => features.includes(each))) ?? builds[0]).name;
   }
   const obstacle = clusterVersionObstacle(context.metadata, BUILDS_CLUSTER_VERSION);
   if (obstacle !== undefined) throw new StrataError('conflict', `cannot choose a build yet, because ${obstacle}`);
-  const builds = await knownBuilds(context, pgVersion);
-  const names = builds.filter(({ state }) => state !== 'installable').map(({ name }) => name);
+  const names = known.filter(({ state }) => state !== 'installable').map(({ name }) => name);
   if (names.includes(requested)) return requested;
   const steps = new Map([
-    ['conda-forge', builds.some(({ name }) => name === requested) && `run "${installCommandOfBuild(pgVersion)}"`],
+    ['conda-forge', known.some(({ name }) => name === requested) && `run "${installCommandOfBuild(pgVersion)}"`],
     ['distribution', `install it ("apt-get install postgresql-${pgVersion}")`],
   ]);
   throw new StrataError(
@@ -71,6 +87,22 @@ export async function recordBuilds(context: Context): Promise<void> {
     const build = (await offeredBuilds(context, pgVersion)).find(({ isFallback }) => isFallback);
     if (build !== undefined) replaceBuild(metadata, pgVersion, null, build.name);
   }
+}
+
+/**
+ * Returns a function that records builds in each round of a cluster's scheduled jobs. It does so as soon as an agent
+ * answers. If branches then remain without a build, it asks again only after `intervalMs`.
+ */
+export function buildRecorder(context: Context & Pick<ControlContext, 'now'>, intervalMs: number): () => Promise<void> {
+  const isDone = (): boolean => majorsWithoutBuild(context.metadata).length === 0;
+  let dueMs = 0;
+  return async () => {
+    if (context.now() < dueMs || isDone()) return;
+    dueMs = context.now() + intervalMs;
+    const hasAnswer = (await offeredBuilds(context)).length > 0;
+    if (hasAnswer) await recordBuilds(context);
+    if (!hasAnswer || isDone()) dueMs = 0;
+  };
 }
 
 export function majorsWithoutBuild(metadata: Metadata): number[] {
@@ -110,8 +142,12 @@ export async function trackOwnBuilds(context: Context & Pick<ControlContext, 'co
       if (facts !== stored) settings.set(key, facts);
       continue;
     }
-    const next = builds.find((build) => build.isFallback && build.name !== 'npm' && build.name !== 'image');
-    if (stored !== undefined && next !== undefined && canReplace(JSON.parse(stored) as BuildFacts, next)) {
+    if (stored === undefined) continue;
+    // An agent that is down or slow may still have the directory.
+    const ofAll = await knownBuilds(context, major, true);
+    if (ofAll.some((build) => build.name === name)) continue;
+    const next = ofAll.find((build) => build.isFallback && build.name !== 'npm' && build.name !== 'image');
+    if (next !== undefined && canReplace(JSON.parse(stored) as BuildFacts, next)) {
       replaceBuild(metadata, major, name, next.name);
     }
   }

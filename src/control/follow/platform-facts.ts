@@ -3,7 +3,7 @@ import { choosableBuilds, type PgBuildName } from '../../api/settings/pg-builds.
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { PlatformFacts } from '../../follow/check/check.ts';
 import type { ControlContext } from '../core/context.ts';
-import { chooseBuild, knownBuilds, offeredBuilds } from '../core/pg-builds.ts';
+import { chooseAmong, knownBuilds } from '../core/pg-builds.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 
 const COLLATIONS_CLUSTER_VERSION = 10;
@@ -12,13 +12,15 @@ export function platformFacts(context: ControlContext, pgBuild?: PgBuildName): P
   const { config, computeAdmin, metadata } = context;
   return {
     candidates: async (pgVersion, requested, kept) => {
-      const first = await chooseBuild(context, pgVersion, requested);
+      const known = await knownBuilds(context, pgVersion);
+      const first = chooseAmong(context, known, pgVersion, requested);
       if (first === null) return [];
-      const others = requested === undefined ? choosableBuilds(await offeredBuilds(context, pgVersion), pgVersion) : [];
+      const others = requested === undefined ? choosableBuilds(known, pgVersion) : [];
       // A build is not downloaded only to be compared.
       const installed = others.filter(({ state }) => state === 'installed').map(({ name }) => name);
-      const known = kept === undefined || requested !== undefined ? [] : await knownBuilds(context, pgVersion);
-      const present = known.filter(({ name, state }) => name === kept && state !== 'installable');
+      const present = known.filter(
+        ({ name, state }) => requested === undefined && name === kept && state !== 'installable',
+      );
       const names = new Set([...present.map(({ name }) => name), first, ...installed]);
       return [...names].map((name) => ({ ...platformFacts(context, name), pgBuild: name }));
     },

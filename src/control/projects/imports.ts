@@ -23,7 +23,7 @@ import type { DeletedProjects } from './deleted-projects.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { newImportId } from '../core/ids.ts';
 import { auditAutomaticChange, projectRemoval } from '../audit/automatic-changes.ts';
-import { chooseBuild, knownBuilds } from '../core/pg-builds.ts';
+import { chooseAmong, knownBuilds } from '../core/pg-builds.ts';
 import type { Projects } from './projects.ts';
 import type { BranchRow, EndpointRow, ImportRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';
 
@@ -80,9 +80,10 @@ export class Imports {
   async begin(options: DataImportOptions): Promise<BegunImport> {
     const { storage, operations, metadata, now } = this.#context;
     const { pgVersion, notes, usesLz4 } = await storage.inspectImport(options.data_directory);
+    const known = await knownBuilds(this.#context, pgVersion);
     // The directory can have values that are compressed with LZ4, which only a scan of all its tables would find.
-    const pgBuild = await chooseBuild(this.#context, pgVersion, options.pg_build, ['icu', 'lz4']);
-    const build = (await knownBuilds(this.#context, pgVersion)).find(({ name }) => name === pgBuild);
+    const pgBuild = chooseAmong(this.#context, known, pgVersion, options.pg_build, ['icu', 'lz4']);
+    const build = known.find(({ name }) => name === pgBuild);
     if (usesLz4 && options.pg_build === undefined && build?.features.includes('lz4') === false) {
       throw new StrataError(
         'bad-request',

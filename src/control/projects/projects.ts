@@ -167,7 +167,8 @@ export class Projects {
     return { items, ...(last === undefined ? {} : { cursor: encodeCursor([last.created_at, last.id]) }) };
   }
 
-  async create(options: ProjectCreateOptions): Promise<CreatedProject> {
+  /** `chosenBuild` is the result of `chooseBuild`, if the caller has it. */
+  async create(options: ProjectCreateOptions, chosenBuild?: string | null): Promise<CreatedProject> {
     const { storage, config } = this.#context;
     const pgVersion = options.pg_version ?? config.defaultPgVersion;
     const { role_name: roleName = DEFAULT_ROLE_NAME, database_name: databaseName = DEFAULT_DATABASE_NAME } =
@@ -176,7 +177,8 @@ export class Projects {
     assertAllowedIps(options.settings?.['allowed_ips']);
     assertRoleName(roleName);
     assertDatabaseName(databaseName);
-    const pgBuild = await chooseBuild(this.#context, pgVersion, options.pg_build);
+    const pgBuild =
+      chosenBuild !== undefined ? chosenBuild : await chooseBuild(this.#context, pgVersion, options.pg_build);
     const [template, role] = await Promise.all([storage.ensureTemplate(pgVersion, pgBuild), prepareRole(roleName)]);
     const begun = this.#context.metadata.transaction(() => {
       const inserted = this.#insert(

@@ -21,6 +21,7 @@ import * as shapes from '../../routes/shapes.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
 import { lastLayouts, hasShardHistory, shardByName } from '../../metadata/shard-layouts.ts';
 import { connectionDetails, defaultBranchId, pageOf, type PasswordOf } from '../../routes/answers.ts';
+import { planBuildChange } from '../../upgrade/build-differences.ts';
 
 const BRANCHES_LIMIT = { default: 10_000, max: 10_000 };
 
@@ -53,7 +54,9 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
       assertSizeAllowed(context.metadata, ownership, sizeLimits(each)?.autoscaling_limit_max_cu);
     }
     const pgVersion = branch?.pg_version ?? parent.pg_version;
-    const postgres = pgVersion === parent.pg_version ? parent : { pg_version: pgVersion, pg_build: null };
+    const needsBuild = pgVersion !== parent.pg_version && endpoints.some((each) => each.settings !== undefined);
+    const pgBuild = needsBuild ? (await planBuildChange(context, parent, pgVersion, undefined)).toBuild : null;
+    const postgres = pgVersion === parent.pg_version ? parent : { pg_version: pgVersion, pg_build: pgBuild };
     const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, postgres, each)));
     const expiresAt = limitedExpiry(access.key, branch?.expires_at, context.now(), parent.expires_at);
     const options = {

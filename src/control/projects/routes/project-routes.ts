@@ -50,7 +50,7 @@ export function registerProjects({ serve, show, control }: ApiScope): void {
     refusePgVersion(context, version);
     const postgres = { pg_version: version, pg_build: await chooseBuild(context, version, project.pg_build) };
     await checkPreloadLibraries(context, postgres, project);
-    const created = await projects.create(await withDefaultPgSettings(context, postgres, project));
+    const created = await projects.create(await withDefaultPgSettings(context, postgres, project), postgres.pg_build);
     return {
       project: shown(created.project),
       connection_uris: connectionDetails(control, created.endpoint, () => created.password),
