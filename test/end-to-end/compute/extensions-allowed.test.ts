@@ -58,6 +58,10 @@ describe("an owner uses the distribution's extensions", { skip }, () => {
     await assert.rejects(set('pgaudit.log=everything'), /rejects pgaudit.log = everything/);
     await assert.rejects(set('pgaudit.lgo=ddl'), /no allowed library defines it/);
     await assert.rejects(set('cron.enable_superuser_jobs=on'), /cannot be set for an endpoint/);
+    await assert.rejects(
+      set('cron.host=x'),
+      /manages the parameters of pg_cron, except cron.database_name, cron.log_run/,
+    );
   });
 
   test("an owner grants and revokes privileges on an extension's objects, except TRIGGER", async () => {
@@ -66,7 +70,7 @@ describe("an owner uses the distribution's extensions", { skip }, () => {
       REVOKE DELETE ON partman.part_config, partman.own FROM app; GRANT USAGE ON SCHEMA partman TO app`);
     const granted = (table: string) =>
       platform.psql(`SELECT string_agg(item::text, ' ') FROM pg_class, unnest(relacl) AS item
-        WHERE oid = 'partman.${table}'::regclass AND item::text !~ '^strata_admin'`);
+        WHERE oid = 'partman.${table}'::regclass AND item::text !~ '^strata_(admin|owner)='`);
     assert.equal(await granted('part_config'), 'app=arwD/strata_admin stratadb_owner=r/strata_admin');
     assert.match(await granted('own'), / app=arwDxt\/stratadb_owner$/);
 
@@ -87,6 +91,19 @@ describe("an owner uses the distribution's extensions", { skip }, () => {
     const mayWrite = `has_table_privilege('app', 'pg_authid', 'UPDATE')
       OR has_table_privilege('app', 'partman.part_config', 'DELETE')`;
     assert.equal(await platform.psql(`SELECT ${mayWrite}`), 'f');
+  });
+
+  test("an owner truncates an extension's tables, and a dump has only the owner's own grants", async () => {
+    await platform.psql('TRUNCATE partman.custom_time_partitions');
+    // The second statement restores the group's privilege on a table that has the owner's grants.
+    await platform.psql('REVOKE TRUNCATE ON partman.part_config FROM strata_owner');
+    await platform.psql('CREATE EXTENSION IF NOT EXISTS pg_partman');
+    const held = `SELECT string_agg(privilege, ' ') FROM unnest('{TRUNCATE,TRIGGER,REFERENCES}'::text[]) AS privilege
+      WHERE has_table_privilege('partman.part_config', privilege)`;
+    assert.equal(await platform.psql(held), 'TRUNCATE');
+    const { stdout } = await platform.cli(['dump', '--', '--schema-only']);
+    assert.match(stdout, /^GRANT SELECT,.* ON TABLE partman.part_config TO app;$/m);
+    assert.doesNotMatch(stdout, /ON TABLE .* (TO|FROM) strata_(admin|owner)/);
   });
 
   test("pg_partman's worker maintains partitions as the role that the endpoint names", async () => {

@@ -62,6 +62,11 @@ describe("an operator's own extension", { skip }, () => {
     await assert.rejects(platform.psql('GRANT ALL ON FUNCTION sample.read_server TO CURRENT_USER'), { code: '42501' });
     const trigger = 'CREATE TRIGGER own BEFORE INSERT ON sample.jobs EXECUTE FUNCTION sample.refresh()';
     await assert.rejects(platform.psql(`GRANT ALL ON sample.jobs TO CURRENT_USER; ${trigger}`), { code: '42501' });
+    await platform.psql(`GRANT USAGE ON SCHEMA sample TO pg_monitor; REVOKE ALL ON SCHEMA sample FROM strata_owner;
+      CREATE EXTENSION IF NOT EXISTS sample`);
+    const { stdout } = await platform.cli(['dump', '--', '--schema-only']);
+    assert.match(stdout, /^GRANT USAGE ON SCHEMA sample TO pg_monitor;$/m);
+    assert.doesNotMatch(stdout, /ON \w+ sample.* (TO|FROM) strata_(admin|owner)/);
   });
 
   test('runs its SECURITY DEFINER functions and its triggers as the owner', async () => {

@@ -39,6 +39,8 @@ test('PostGIS works if the platform is started with --allow-extensions', { skip:
     debian.psql(`SET enable_seqscan = off; SELECT count(*) FROM places WHERE ${condition}`, copy);
   assert.equal(await count('at && ST_MakeEnvelope(0, 0, 9, 9, 4326)'), '100');
   assert.equal(await count('id = 4711 AND kind = 1'), '1');
+  await debian.psql('BEGIN; TRUNCATE spatial_ref_sys; ROLLBACK');
+  assert.doesNotMatch((await debian.cli(['dump', '--', '--schema-only'])).stdout, /^(GRANT|REVOKE) .* ON TABLE/m);
 });
 
 test('a pgvector hnsw index works on a new branch', { skip: noCondaPgvector }, async (context) => {
@@ -100,6 +102,8 @@ describe('pg_cron runs jobs without superuser rights, and not on child branches'
     await assert.rejects(platform.cli(['endpoints', 'set', '--all', where]), /for one endpoint/);
     await platform.cli(['endpoints', 'set', 'main', where]);
     await create();
+    await platform.psql('TRUNCATE cron.job_run_details');
+    assert.doesNotMatch((await platform.cli(['dump', '--', '--schema-only'])).stdout, /^(GRANT|REVOKE) .* cron\b/m);
   });
 
   test('a pg_cron job runs as its creator, and user SQL never runs as a superuser', async () => {

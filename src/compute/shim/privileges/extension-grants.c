@@ -84,6 +84,35 @@ static const char grants_of_allowed[] =
 	"  AND (" IN_TRUSTED_LANGUAGE " OR pronargs = 0 AND proname ~ '(^|_)reset(_|$)')"
 	") AS objects (name)";
 
+/* pg_write_all_data covers the other ways to write a table. */
+static const char grants_on_tables[] =
+	"SELECT 'GRANT TRUNCATE ON ' || string_agg(oid::regclass::text, ',') || ' TO " OWNER_GROUP "'" MEMBERS("pg_class")
+	" AND relkind IN ('r', 'p') AND NOT has_table_privilege('" OWNER_GROUP "', oid, 'TRUNCATE')";
+
+#define ACLS(catalog, acl, kind, owner) \
+	"SELECT tableoid, oid, " acl ", acldefault('" kind "', " owner ")" MEMBERS(catalog)
+#define IS_FOR_OWNERS "starts_with(item::text, '" OWNER_GROUP "=')"
+
+/*
+ * Records the owners' group's privileges on an extension's objects as initial, so dumps omit them. Postgres would
+ * record an object's whole list, and dumps would then lose the grants that users have made.
+ */
+static const char record_as_initial[] =
+	"WITH changed AS (SELECT catalog, id, initprivs IS NULL AS is_new,"
+	"  ARRAY(SELECT item FROM unnest(initial) AS item WHERE NOT " IS_FOR_OWNERS ")"
+	"   || ARRAY(SELECT item FROM unnest(acl) AS item WHERE " IS_FOR_OWNERS ") AS items"
+	" FROM (" ACLS("pg_namespace", "nspacl", "n", "nspowner")
+	"  UNION ALL " ACLS("pg_foreign_data_wrapper", "fdwacl", "F", "fdwowner")
+	"  UNION ALL " ACLS("pg_proc", "proacl", "f", "proowner")
+	"  UNION ALL " ACLS("pg_class", "relacl", "r", "relowner") " AND relkind IN ('r', 'p')"
+	" ) AS objects (catalog, id, acl, standard)"
+	"  LEFT JOIN pg_init_privs ON (classoid, objoid, objsubid) = (catalog, id, 0),"
+	"  coalesce(initprivs, standard) AS initial"
+	" WHERE EXISTS (SELECT FROM unnest(acl) AS item WHERE " IS_FOR_OWNERS " AND NOT item = ANY (initial))),"
+	" updated AS (UPDATE pg_init_privs SET initprivs = items FROM changed"
+	"  WHERE (classoid, objoid, objsubid) = (catalog, id, 0))"
+	" INSERT INTO pg_init_privs SELECT id, catalog, 0, 'e', items FROM changed WHERE is_new";
+
 #define OPEN_ROUTINE \
 	IN_TRUSTED_LANGUAGE " OR has_function_privilege(oid, 'EXECUTE')" \
 	" OR NOT EXISTS (SELECT FROM pg_init_privs WHERE classoid = t.tableoid AND objoid = t.oid)"
@@ -120,19 +149,19 @@ static const char split_objects[] =
 	"  FROM %s t WHERE %s = ANY ('{0%s}')) AS objects (name, is_raised)";
 // clang-format on
 
-/* Runs the GRANT statements that `query` selects, without the hooks and event triggers of users' statements. */
-static void run_selected(const char *query, bool are_initial)
+/*
+ * Runs the GRANT statements that `query` selects, without the hooks and event triggers of users' statements. Returns
+ * false if there are none.
+ */
+static bool run_selected(const char *query)
 {
 	const char *text = query == NULL ? NULL : query_catalogs(query).first;
 	const List *statements = text == NULL ? NULL : pg_parse_query(text);
-	/* Postgres records a script's grants in pg_init_privs. After an error, extension-script.c resets the flag. */
-	bool was_creating = creating_extension;
-	creating_extension = was_creating || are_initial;
 	for (int i = 0; statements != NULL && i < statements->length; i++) {
 		ExecuteGrantStmt((GrantStmt *)((RawStmt *)list_nth(statements, i))->stmt);
 		CommandCounterIncrement();
 	}
-	creating_extension = was_creating;
+	return statements != NULL;
 }
 
 void extension_grant_to_owners(Oid extension)
@@ -151,15 +180,19 @@ void extension_grant_to_owners(Oid extension)
 	int security;
 	GetUserIdAndSecContext(&user, &security);
 	SetUserIdAndSecContext(BOOTSTRAP_SUPERUSERID, security | SECURITY_LOCAL_USERID_CHANGE);
+	int level = use_catalog_path();
+	bool has_granted = false;
 	if (is_reviewed) {
 		execute_as_shim(psprintf(grant_to_owners, group, extension));
 	} else {
-		int level = use_catalog_path();
-		run_selected(psprintf(grants_of_allowed, extension), true);
+		has_granted = run_selected(psprintf(grants_of_allowed, extension));
 		/* The script has loaded the extension's library, so Postgres now knows its settings. */
-		run_selected(extension_settings_query(), false);
-		AtEOXact_GUC(true, level);
+		run_selected(extension_settings_query());
 	}
+	has_granted |= run_selected(psprintf(grants_on_tables, extension));
+	if (has_granted)
+		query_catalogs(psprintf(record_as_initial, extension));
+	AtEOXact_GUC(true, level);
 	SetUserIdAndSecContext(user, security);
 }
 
@@ -270,8 +303,7 @@ static void restore_access(const GrantStmt *statement, const struct kind *kind)
 	             " || ' TO " OWNER_GROUP "' FROM %s WHERE oid = ANY ('{0%s}') AND NOT has_%s_privilege('" OWNER_GROUP
 	             "', oid, '%s')",
 	             kind->word, kind->table, look_up_all(statement, kind, NULL),
-	             is_routine ? "function" : "foreign_data_wrapper", is_routine ? "EXECUTE" : "USAGE"),
-	    false);
+	             is_routine ? "function" : "foreign_data_wrapper", is_routine ? "EXECUTE" : "USAGE"));
 }
 
 void extension_grant_run(void *planned, const char *query, bool read_only, int context, void *parameters,

@@ -5,7 +5,7 @@
  *
  * - if it would call a user's function, such as a better match for an unqualified name.
  * - if a user's type or table in its search path has the name of one of an extension.
- * - if a user's operator in its search path calls a volatile function of the superuser.
+ * - if a user's operator in its search path calls a volatile function that is compiled or a superuser's.
  * - if parsing a constant would run a domain's check. Another session can create a type or rename a schema while the
  *   script runs, and no lock prevents that, so this rule does not depend on the catalogs.
  */
@@ -27,8 +27,9 @@ static const char find_trap[] =
 	"    AND EXISTS (SELECT FROM pg_depend WHERE deptype = 'e' AND (classid = hidden.tableoid AND objid = hidden.oid"
 	"     OR classid = 'pg_class'::regclass AND objid = hidden.typrelid))"
 	"  UNION ALL SELECT o.tableoid, o.oid FROM pg_operator o JOIN pg_proc p ON p.oid = oprcode"
-	"   WHERE oprnamespace IN (TABLE path) AND oprowner NOT IN (TABLE supers) AND proowner IN (TABLE supers)"
-	"    AND provolatile = 'v') AS traps (catalog, id)"
+	"   WHERE oprnamespace IN (TABLE path) AND oprowner NOT IN (TABLE supers) AND provolatile = 'v'"
+	"    AND (proowner IN (TABLE supers) OR prolang IN (SELECT oid FROM pg_language"
+	"     WHERE lanname IN ('c', 'internal')))) AS traps (catalog, id)"
 	" WHERE oid = %1$u LIMIT 1";
 // clang-format on
 
@@ -111,7 +112,6 @@ void extension_statement_run(void *planned, const char *query, bool read_only, i
 	sigjmp_buf handler, *outer_handler = PG_exception_stack;
 	if (sigsetjmp(handler, 0) != 0) {
 		PG_exception_stack = outer_handler;
-		creating_extension = false;
 		end_statement(first);
 		siglongjmp(*outer_handler, 1);
 	}
