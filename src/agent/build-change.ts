@@ -4,6 +4,7 @@
  */
 import { type Client, DatabaseError, escapeIdentifier } from 'pg';
 import type { BuildDifferences } from '../api/agent.ts';
+import { listed } from '../api/settings/upgrade-notes.ts';
 import { StrataError } from '../base/errors.ts';
 import { withAdminSession } from '../compute/admin/admin-sessions.ts';
 import { ADMIN_DATABASE, type AdminAddress } from '../compute/admin/admin.ts';
@@ -12,7 +13,6 @@ import { USED_COLLATIONS, type UsedCollation } from '../follow/source/collations
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
 import { checkCollatedRows, hasCollation } from './collated-rows.ts';
 
-const NAMES_MAX = 10;
 const DEFAULT_COLLATION = 100;
 
 const DATABASES = `SELECT datname AS name, datallowconn AS "isOpen", datlocprovider = 'i' AS "usesIcu"
@@ -42,7 +42,7 @@ const C_FUNCTIONS = `SELECT p.oid, probin AS library FROM pg_proc AS p JOIN pg_l
 
 /** $1 is true if the ICU library has changed. pg_upgrade records new versions without rebuilding anything. */
 const CHANGED_COLLATIONS = `
-  SELECT oid::int8::text FROM (
+  SELECT oid::int8::text AS oid FROM (
     SELECT oid, collprovider AS provider, collversion AS stored, pg_collation_actual_version(oid) AS actual
       FROM pg_collation WHERE collprovider IN ('c', 'i')
     UNION ALL SELECT ${DEFAULT_COLLATION}, datlocprovider, datcollversion, pg_database_collation_actual_version(oid)
@@ -58,7 +58,7 @@ const OUTDATED_INDEXES = `
   WITH used AS (SELECT ${DEFAULT_COLLATION} = ANY ($1::oid[]) OR EXISTS (
     SELECT FROM pg_attribute WHERE attcollation = ANY ($1) UNION ALL
     SELECT FROM pg_range WHERE rngcollation = ANY ($1)) AS "isUsed")
-  SELECT indexrelid::regclass::text AS name
+  SELECT indexrelid::regclass::text AS name, indrelid >= ${FIRST_NORMAL_OID} AS "isUsers"
   FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid JOIN pg_am AS am ON am.oid = relam, used
   WHERE relkind = 'i' AND relpersistence <> 't' AND (($3 AND indisready
     AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attlen = -1)
@@ -79,6 +79,11 @@ interface Compressible {
   readonly name: string;
   readonly methods: string;
   readonly reads: string | null;
+}
+
+interface OutdatedIndex {
+  readonly name: string;
+  readonly isUsers: boolean;
 }
 
 interface Database {
@@ -124,7 +129,6 @@ async function databasesOf(address: AdminAddress): Promise<Database[]> {
 }
 
 async function findLacking(client: Client, { lacksIcu, losesLz4 }: BuildDifferences): Promise<string[]> {
-  await client.query('SET statement_timeout = 0');
   const collations = lacksIcu ? (await client.query<UsedCollation>(USED_COLLATIONS)).rows : [];
   const icu = collations.filter(({ provider }) => provider === 'i').map(({ name }) => name);
   const lz4 = losesLz4 ? await findLz4(client) : [];
@@ -180,12 +184,10 @@ async function findUnloadable(client: Client): Promise<string[]> {
 }
 
 async function rebuildIn(client: Client, database: string, differences: BuildDifferences): Promise<string[]> {
-  const namesOf = async (query: string, ...values: unknown[]): Promise<string[]> =>
-    (await client.query<string[]>({ text: query, values, rowMode: 'array' })).rows.flat();
-  await client.query('SET statement_timeout = 0');
-  const changed = await namesOf(CHANGED_COLLATIONS, differences.changesIcu);
-  const indexes = await namesOf(OUTDATED_INDEXES, changed, differences.changesBpchar, differences.losesLz4);
-  for (const name of indexes) {
+  const { changesIcu, changesBpchar, losesLz4 } = differences;
+  const changed = (await client.query<{ oid: string }>(CHANGED_COLLATIONS, [changesIcu])).rows.map(({ oid }) => oid);
+  const { rows: indexes } = await client.query<OutdatedIndex>(OUTDATED_INDEXES, [changed, changesBpchar, losesLz4]);
+  for (const { name } of indexes) {
     await client.query(`REINDEX INDEX ${name}`).catch((error: unknown) => {
       if (!(error instanceof DatabaseError)) throw error;
       throw new StrataError(
@@ -206,14 +208,9 @@ async function rebuildIn(client: Client, database: string, differences: BuildDif
       WHERE datname = current_database()`);
   }
   await client.query(`SELECT pg_import_system_collations('pg_catalog')`);
+  const names = indexes.filter(({ isUsers }) => isUsers).map(({ name }) => name);
   return [
-    ...(indexes.length > 0 ? [`rebuilt in database ${database}: ${listed(indexes)}`] : []),
+    ...(names.length > 0 ? [`rebuilt in database ${database}: ${listed(names)}`] : []),
     ...(await checkCollatedRows(client, database, changed)),
   ];
-}
-
-function listed(names: readonly string[]): string {
-  return (
-    names.slice(0, NAMES_MAX).join(', ') + (names.length > NAMES_MAX ? ` and ${names.length - NAMES_MAX} more` : '')
-  );
 }

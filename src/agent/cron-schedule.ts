@@ -7,6 +7,7 @@
 const [MINUTE_MS, DAY_MS] = [60_000, 86_400_000];
 /** The 29th of February falls on each day of the week within 40 years. */
 const SEARCHED_DAYS = 41 * 366;
+const LONGEST_MONTHS = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
 const MONTHS = 'jan feb mar apr may jun jul aug sep oct nov dec'.split(' ');
 const WEEKDAYS = 'sun mon tue wed thu fri sat'.split(' ');
 const SHORTHANDS: ReadonlyMap<string, string> = new Map([
@@ -38,9 +39,19 @@ export function nextRunMs(schedule: string, afterMs: number): number {
   if (!minutes || !hours || !days || !months || !weekdays) return floor(afterMs, MINUTE_MS) + MINUTE_MS;
   const timesMs = hours.flatMap((h) => minutes.map((m) => (h * 60 + m) * MINUTE_MS));
   const needsBoth = day.startsWith('*') || weekday.startsWith('*');
-  for (let i = 0, dayMs = floor(afterMs, DAY_MS); i < SEARCHED_DAYS; i++, dayMs += DAY_MS) {
+  const hasDay = day === '$' || months.some((each) => days.some((n) => n <= LONGEST_MONTHS[each - 1]!));
+  const hasWeekday = weekdays.length > 0;
+  // Avoid the whole search for a schedule that never matches.
+  if (timesMs.length === 0 || months.length === 0 || !(needsBoth ? hasDay && hasWeekday : hasDay || hasWeekday))
+    return Infinity;
+  const firstMs = floor(afterMs, DAY_MS);
+  for (let dayMs = firstMs; dayMs < firstMs + SEARCHED_DAYS * DAY_MS; dayMs += DAY_MS) {
     const date = new Date(dayMs);
-    if (!months.includes(date.getUTCMonth() + 1)) continue;
+    if (!months.includes(date.getUTCMonth() + 1)) {
+      // Skip to the month's last day.
+      dayMs = date.setUTCMonth(date.getUTCMonth() + 1, 0);
+      continue;
+    }
     const isDay = day === '$' ? new Date(dayMs + DAY_MS).getUTCDate() === 1 : days.includes(date.getUTCDate());
     const isWeekday = weekdays.includes(date.getUTCDay());
     if (!(needsBoth ? isDay && isWeekday : isDay || isWeekday)) continue;

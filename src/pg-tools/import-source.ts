@@ -13,6 +13,8 @@ export interface ImportSource {
   readonly extensions: readonly string[];
   /** The server's `shared_preload_libraries`, if known. */
   readonly preloadedLibraries?: string | null;
+  /** The server's settings of pg_cron that its jobs depend on, if known. */
+  readonly schedulerSettings?: Readonly<Record<string, string>>;
   /** The source database's properties, if known. */
   readonly properties?: DatabaseProperties;
   /** Runs a query that returns one JSON value. Absent for a file. */

@@ -54,3 +54,7 @@ export function serverSettingsOf(session: readonly SessionSetting[]): { configs:
   );
   return { configs: changed.map((each) => `${each.name}=${each.reset_val}`), hidden: hidden.map(({ name }) => name) };
 }
+
+/** Selects pg_cron's time zone as a setting, if the role can read it. pg_cron has it from version 1.5 on. */
+export const SCHEDULER_SETTINGS_QUERY = `SELECT coalesce(json_object_agg(name, setting), '{}') AS settings
+  FROM pg_settings WHERE name = 'cron.timezone' AND setting <> boot_val AND setting ~ '^[[:alnum:]_/+:.<>,-]{1,255}$'`;

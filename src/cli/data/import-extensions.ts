@@ -35,7 +35,13 @@ export async function finishJobs(client: Client, source: ImportSource, target: T
   const { rowCount } = await client.query('SELECT FROM pg_catalog.pg_extension WHERE extname = $1', [JOB_SCHEDULER]);
   if (rowCount === 0) return [];
   await client.query('SET search_path = pg_catalog');
-  const settings = `${quoteForShell(`${JOBS_DATABASE}=${target.database}`)} ${WAKE_FOR_JOBS}=on`;
+  const settings = Object.entries({
+    [JOBS_DATABASE]: target.database,
+    ...source.schedulerSettings,
+    [WAKE_FOR_JOBS]: 'on',
+  })
+    .map(([name, value]) => quoteForShell(`${name}=${value}`))
+    .join(' ');
   const start =
     `the ${JOB_SCHEDULER} jobs run only if the project preloads ${JOB_SCHEDULER}, and after ` +
     `"strata endpoints set ${target.branchId} ${settings} --project ${target.project.id}": ` +

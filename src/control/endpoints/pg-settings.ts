@@ -85,6 +85,13 @@ async function checkBuffers(
 }
 
 function textOf(name: string, value: unknown): string {
+  if (!isSetting(name) && name.startsWith('cron.')) {
+    const names = [...ENDPOINT_SETTINGS].filter((each) => each.startsWith('cron.')).join(', ');
+    throw new StrataError(
+      'bad-request',
+      `${name} cannot be set for an endpoint. The platform manages the parameters of pg_cron, except ${names}`,
+    );
+  }
   if (!isSetting(name)) {
     throw new StrataError(
       'bad-request',

@@ -7,6 +7,7 @@
  * rebuilt indexes. In each case, a compute has run on it before it is used.
  */
 import { interruptible, type Job } from '../../api/jobs/job.ts';
+import { REINDEX_FOR_ICU } from '../../api/settings/upgrade-notes.ts';
 import type { UpgradeInventory } from '../../api/agent.ts';
 import type { BranchPoint, ComputeSpec } from '../../api/control.ts';
 import { completeBuildAdvice } from '../../api/settings/pg-builds.ts';
@@ -128,6 +129,7 @@ export class UpgradedCopies implements Disposable {
       const isMisread = differences.changesIcu || differences.losesLz4;
       if (method === 'reindex' || (method === 'pg_upgrade' && isMisread && toBuild !== null)) {
         const outdated = { ...differences, changesBpchar: method === 'reindex' && differences.changesBpchar };
+        if (differences.changesIcu) notes = notes.filter((note) => !note.endsWith(REINDEX_FOR_ICU));
         notes = [...notes, ...(await this.#until(job, spec, computeAdmin.rebuildIndexes(spec.endpointId, outdated)))];
       }
       await computes.suspend(spec.endpointId);

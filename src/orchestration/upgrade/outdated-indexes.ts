@@ -10,11 +10,11 @@
 import { readdir, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { deduplicatesBpchar } from '../../api/settings/pg-builds.ts';
+import { listed } from '../../api/settings/upgrade-notes.ts';
 import type { PostgresInstallation } from '../../compute/process/installation.ts';
 import { saveQuery } from './work-directory.ts';
 
 const PREFIX = 'outdated-indexes-';
-const NAMES_MAX = 10;
 
 /**
  * Lists the B-tree indexes on bpchar. Indexes with INCLUDE columns are skipped, because they never use deduplication.
@@ -41,7 +41,6 @@ export async function outdatedIndexNotes(workDir: string): Promise<string[]> {
   const texts = await Promise.all(files.map((name) => readFile(join(workDir, name), 'utf8')));
   const names = texts.flatMap((text) => text.split('\n').slice(0, -1)).sort();
   if (names.length === 0) return [];
-  const more = names.length > NAMES_MAX ? ` and ${names.length - NAMES_MAX} more` : '';
-  const list = names.slice(0, NAMES_MAX).join(', ') + more;
+  const list = listed(names);
   return [`Postgres no longer deduplicates B-tree indexes on char(n) and bpchar columns: REINDEX them (${list})`];
 }

@@ -13,6 +13,7 @@ import { existsSync } from 'node:fs';
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Basebackup } from '../../api/basebackup.ts';
+import { REINDEX_FOR_ICU } from '../../api/settings/upgrade-notes.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
 import type { PgBuildName } from '../../api/settings/pg-builds.ts';
 import type {
@@ -237,9 +238,7 @@ async function notesOf(run: PgUpgradeOptions): Promise<string[]> {
   const notes = await outdatedIndexNotes(run.workDir);
   const [before, after] = await Promise.all([icuVersionOf(run.old.server), icuVersionOf(run.new.server)]);
   if (before !== undefined && before !== after) {
-    notes.push(
-      `ICU changes from version ${before} to ${after ?? 'none'}: REINDEX every index that uses an ICU collation`,
-    );
+    notes.push(`ICU changes from version ${before} to ${after ?? 'none'}: ${REINDEX_FOR_ICU}`);
   }
   const script = join(run.workDir, 'update_extensions.sql');
   if (existsSync(script)) {

@@ -3,7 +3,12 @@ import { type DatabaseProperties, PROPERTIES_QUERY, readProperties } from '../da
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatTable } from '../../base/format.ts';
 import type { ImportSource } from '../import-source.ts';
-import { serverSettingsOf, SESSION_SETTINGS_QUERY, type SessionSetting } from '../server-settings.ts';
+import {
+  SCHEDULER_SETTINGS_QUERY,
+  serverSettingsOf,
+  SESSION_SETTINGS_QUERY,
+  type SessionSetting,
+} from '../server-settings.ts';
 import { withDefaults } from './connection-defaults.ts';
 import type { ConnectionParameters } from './connection-parameters.ts';
 import { readConnectionString } from './connection-string.ts';
@@ -24,6 +29,7 @@ interface SourceAnswer {
   readonly is_standby: boolean;
   readonly extensions: readonly string[];
   readonly preloaded: string | null;
+  readonly scheduler: Readonly<Record<string, string>>;
   readonly settings: readonly SessionSetting[];
   readonly properties: unknown;
 }
@@ -46,6 +52,7 @@ const SOURCE_QUERY = `
     'is_standby', pg_is_in_recovery(),
     'extensions', ARRAY(SELECT extname FROM pg_extension),
     'preloaded', (SELECT setting FROM pg_settings WHERE name = 'shared_preload_libraries'),
+    'scheduler', (${SCHEDULER_SETTINGS_QUERY}),
     'settings', (${SESSION_SETTINGS_QUERY}),
     'properties', (${PROPERTIES_QUERY}))`;
 /**
@@ -91,7 +98,7 @@ async function readServer(parameters: ConnectionParameters, access: SourceAccess
   if (isStandby) notes.push('the source is a standby, which has no data for unlogged tables');
   return {
     ...{ major, database, tables, bytes, notes },
-    ...{ extensions: answer.extensions, preloadedLibraries: answer.preloaded },
+    ...{ extensions: answer.extensions, preloadedLibraries: answer.preloaded, schedulerSettings: answer.scheduler },
     ask: (query) => access.ask(database, query),
     properties: withServerSettings(readProperties(properties), answer.settings, notes),
     // Dump in the target database's encoding, so that the source server validates or converts every byte. SQL_ASCII

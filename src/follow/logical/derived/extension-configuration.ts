@@ -85,6 +85,7 @@ export class ExtensionConfiguration {
     const { phase, configuration: copied = {} } = this.#state.summary;
     if (phase !== 'following') return false;
     const relations = (this.#relations ??= await this.#list(client));
+    if (relations.length === 0) this.pauseMs = 0;
     if (relations.length !== Object.keys(copied).length) return true;
     if (relations.length === 0) return false;
     const [now] = await ask<{ visibility: string }>(client, 'SELECT pg_current_snapshot()::text AS visibility');
