@@ -1,14 +1,22 @@
 /**
- * Checks that rows still satisfy their partition bounds and CHECK constraints after collations have changed. These
- * expressions can call a user's code, so they are parsed and run as the table's owner, and then rolled back.
+ * Checks what stored rows owe to collations that have changed: their partitions, constraints, generated columns and
+ * materialized views. The expressions can call a user's code, so they are parsed and run as their owner, and then rolled
+ * back.
  */
 import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg';
+import { listed } from '../api/settings/upgrade-notes.ts';
 import { StrataError } from '../base/errors.ts';
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
+
+const INTEGRITY_VIOLATION_CLASS = '23';
 
 /** SQL condition: the stored expression `tree` has one of the collations in $1. */
 export const hasCollation = (tree: string): string =>
   `EXISTS (SELECT FROM regexp_matches(${tree}, 'coll(?:id|Oid) (\\d+)', 'g') AS found WHERE found[1]::oid = ANY ($1))`;
+
+/** SQL condition: the catalog row `row` depends on a function that is not built in, and may use any collation. */
+const callsFunction = (row: string): string => `EXISTS (SELECT FROM pg_depend
+  WHERE classid = ${row}.tableoid AND objid = ${row}.oid AND refclassid = 'pg_proc'::regclass)`;
 
 /**
  * partcollation omits the collations of expressions, of the functions that they call, and of values inside rows, ranges
@@ -33,15 +41,41 @@ const PARTITIONED = `
     FROM unnest(partattrs::int2[], partcollation::oid[], partclass::oid[]) WITH ORDINALITY AS k(number, coll, class, n)
       JOIN pg_opclass AS o ON o.oid = class LEFT JOIN pg_attribute ON attrelid = partrelid AND attnum = number) AS key
   WHERE relpersistence <> 't' AND (partcollation::oid[] && $1::oid[] OR nests OR ${hasCollation('partexprs::text')}
-    OR EXISTS (SELECT FROM pg_depend WHERE classid = c.tableoid AND objid = c.oid AND refclassid = 'pg_proc'::regclass))
+    OR ${callsFunction('c')})
   ORDER BY 1`;
 
-const CHECKS = `
-  SELECT conrelid::regclass::text AS name, relnamespace::regnamespace::text AS schema, relowner::regrole::text AS owner,
-    quote_ident(conname) AS constraint, pg_get_expr(conbin, conrelid) AS expression
-  FROM pg_constraint JOIN pg_class AS c ON c.oid = conrelid
-  WHERE contype = 'c' AND convalidated AND relkind = 'r' AND relpersistence = 'p' AND conrelid >= ${FIRST_NORMAL_OID}
-    AND ${hasCollation('conbin::text')} ORDER BY 1, 4`;
+/**
+ * A foreign key is affected only if equality depends on the collation: a nondeterministic one, or a type like citext.
+ * Postgres validates a key to a partitioned table as a whole, and not through its copies for the referenced partitions.
+ */
+const CONSTRAINTS = `
+  SELECT * FROM (
+    SELECT k.oid, quote_ident(conname) AS name, CASE contypid WHEN 0 THEN 'table' ELSE 'domain' END AS kind,
+      coalesce(c.oid::regclass::text, contypid::regtype::text) AS parent, connamespace::regnamespace::text AS schema,
+      coalesce(relowner, typowner)::regrole::text AS owner, ${callsFunction('k')} AS "callsFunction",
+      ${hasCollation('conbin::text')} OR EXISTS (
+        SELECT FROM pg_attribute JOIN pg_collation AS used ON used.oid = attcollation
+        WHERE contype = 'f' AND attrelid = confrelid AND attnum = ANY (confkey) AND attcollation = ANY ($1)
+          AND (NOT collisdeterministic OR atttypid >= ${FIRST_NORMAL_OID})) AS "isCollated",
+      ARRAY(SELECT json_build_object('name', oid::regclass::text, 'schema', relnamespace::regnamespace::text)
+        FROM pg_class WHERE oid IN (conrelid, confrelid)) AS tables
+    FROM pg_constraint AS k LEFT JOIN pg_class AS c ON c.oid = conrelid LEFT JOIN pg_type AS t ON t.oid = contypid
+    WHERE contype IN ('c', 'f') AND convalidated AND coalesce(c.oid, contypid) >= ${FIRST_NORMAL_OID}
+      AND (contypid <> 0 OR relkind = 'r' AND relpersistence = 'p')
+      AND NOT EXISTS (SELECT FROM pg_constraint WHERE oid = k.conparentid AND conrelid = k.conrelid)) AS found
+  WHERE "isCollated" OR "callsFunction" ORDER BY parent, name`;
+
+const GENERATED = `
+  SELECT c.oid::regclass::text AS name, relnamespace::regnamespace::text AS schema, relowner::regrole::text AS owner,
+    quote_ident(attname) AS column,
+    format('(%s)::%s', pg_get_expr(adbin, adrelid), format_type(atttypid, atttypmod)) AS expression
+  FROM pg_attrdef AS d JOIN pg_class AS c ON c.oid = adrelid JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum
+  WHERE attgenerated = 's' AND relkind = 'r' AND relpersistence = 'p'
+    AND (${hasCollation('adbin::text')} OR ${callsFunction('d')}) ORDER BY 1, 4`;
+
+const MATERIALIZED_VIEWS = `
+  SELECT c.oid::regclass::text AS name FROM pg_rewrite AS r JOIN pg_class AS c ON c.oid = ev_class
+  WHERE relkind = 'm' AND relispopulated AND (${hasCollation('ev_action::text')} OR ${callsFunction('r')}) ORDER BY 1`;
 
 interface Table {
   readonly name: string;
@@ -60,15 +94,42 @@ interface Partitioned {
   readonly partitions: readonly { readonly bound: string; readonly leaves: readonly Table[] }[];
 }
 
-interface Check extends Table {
+interface Constraint {
+  readonly oid: number;
+  readonly name: string;
+  readonly kind: 'table' | 'domain';
+  /** The table or domain, and then its schema and owner. */
+  readonly parent: string;
+  readonly schema: string;
   readonly owner: string;
-  readonly constraint: string;
+  /** False if only a function can have a changed collation. A violation may then have another cause. */
+  readonly isCollated: boolean;
+  readonly tables: readonly Table[];
+}
+
+interface GeneratedColumn extends Table {
+  readonly owner: string;
+  readonly column: string;
   readonly expression: string;
 }
 
-/** Throws if a row is invalid under the `changed` collations. Returns notes on constraints that could not be run. */
+/**
+ * Throws if a row is invalid under the `changed` collations. Returns notes on constraints that could not be judged, and
+ * on derived values, which can be computed again only on the new build.
+ */
 export async function checkCollatedRows(client: Client, database: string, changed: string[]): Promise<string[]> {
   if (changed.length === 0) return [];
+  await checkPartitions(client, database, changed);
+  const notes = await checkConstraints(client, database, changed);
+  notes.push(...(await findStaleColumns(client, database, changed)));
+  const views = (await client.query<{ name: string }>(MATERIALIZED_VIEWS, [changed])).rows.map(({ name }) => name);
+  if (views.length > 0) {
+    notes.push(`materialized views in database ${database} may use a changed collation: refresh ${listed(views)}`);
+  }
+  return notes;
+}
+
+async function checkPartitions(client: Client, database: string, changed: string[]): Promise<void> {
   for (const table of (await client.query<Partitioned>(PARTITIONED, [changed])).rows) {
     const leaves = table.partitions.flatMap((partition) => partition.leaves);
     const found = await runAsOwner(client, database, table.owner, leaves, findMisplaced(table));
@@ -83,18 +144,43 @@ export async function checkCollatedRows(client: Client, database: string, change
         'try again, and then partition the rows again',
     );
   }
+}
+
+/** Marks each constraint as not validated, and has Postgres validate it. */
+async function checkConstraints(client: Client, database: string, changed: string[]): Promise<string[]> {
   const notes: string[] = [];
-  for (const check of (await client.query<Check>(CHECKS, [changed])).rows) {
-    const violating = escapeLiteral(`SELECT true FROM ONLY ${check.name} WHERE NOT (${check.expression}) LIMIT 1`);
-    const found = await runAsOwner(client, database, check.owner, [check], [returnIfFound(violating, check.name)]);
-    const subject = `constraint ${check.constraint} of table ${check.name} in database ${database}`;
-    if (found instanceof DatabaseError) notes.push(`could not validate ${subject} (${found.message}): check its rows`);
-    else if (found !== null) {
+  for (const constraint of (await client.query<Constraint>(CONSTRAINTS, [changed])).rows) {
+    const { oid, name, kind, parent, schema, owner, tables } = constraint;
+    const setup = `UPDATE pg_constraint SET convalidated = false WHERE oid = ${oid};
+      GRANT USAGE ON SCHEMA ${schema} TO ${owner};`;
+    const validate = `EXECUTE ${escapeLiteral(`ALTER ${kind} ${parent} VALIDATE CONSTRAINT ${name}`)};`;
+    const error = await runAsOwner(client, database, owner, tables, [validate], setup);
+    if (!(error instanceof DatabaseError)) continue;
+    const subject = `constraint ${name} of ${kind} ${parent} in database ${database}`;
+    if (constraint.isCollated && error.code?.startsWith(INTEGRITY_VIOLATION_CLASS)) {
       throw new StrataError(
         'conflict',
         `${subject} is violated with the collations of the new build: correct the rows or drop it, and try again`,
       );
     }
+    notes.push(`could not validate ${subject} (${error.message}): check its rows`);
+  }
+  return notes;
+}
+
+async function findStaleColumns(client: Client, database: string, changed: string[]): Promise<string[]> {
+  const notes: string[] = [];
+  for (const generated of (await client.query<GeneratedColumn>(GENERATED, [changed])).rows) {
+    const { name, owner, column, expression } = generated;
+    // Compare the bytes, because a type may lack equality or ignore the difference.
+    const stale = `SELECT true FROM ONLY ${name} WHERE record_image_ne(ROW(${column}), ROW(${expression})) LIMIT 1`;
+    const found = await runAsOwner(client, database, owner, [generated], [returnIfFound(escapeLiteral(stale), name)]);
+    if (found === null) continue;
+    const problem = found instanceof DatabaseError ? `could not be checked (${found.message})` : 'has outdated values';
+    notes.push(
+      `generated column ${column} of table ${name} in database ${database} ${problem}: ` +
+        `run UPDATE ${name} SET ${column} = DEFAULT`,
+    );
   }
   return notes;
 }
@@ -130,7 +216,8 @@ function returnIfFound(query: string, table: string): string {
 
 /**
  * Runs PL/pgSQL statements as `owner`, who sees all rows of `tables`. Unlike SET ROLE, a SECURITY DEFINER function
- * cannot return to the superuser. The owner can alter that function, so only the rollback may follow its call.
+ * cannot return to the superuser. The owner can alter that function, so only the rollback may follow its call. The
+ * superuser first runs `setup`.
  */
 async function runAsOwner(
   client: Client,
@@ -138,6 +225,7 @@ async function runAsOwner(
   owner: string,
   tables: readonly Table[],
   statements: readonly string[],
+  setup = '',
 ): Promise<string | DatabaseError | null> {
   const body = `DECLARE has_row boolean; BEGIN ${statements.join('\n')} RETURN NULL; END`;
   const readable = tables.map(
@@ -146,7 +234,7 @@ async function runAsOwner(
   );
   try {
     await client.query(`BEGIN; SET LOCAL constraint_exclusion = off; UPDATE pg_event_trigger SET evtenabled = 'D';
-      GRANT TEMPORARY ON DATABASE ${escapeIdentifier(database)} TO ${owner}; ${readable.join('\n')}
+      GRANT TEMPORARY ON DATABASE ${escapeIdentifier(database)} TO ${owner}; ${readable.join('\n')} ${setup}
       CREATE FUNCTION pg_temp.strata_check() RETURNS text LANGUAGE plpgsql SECURITY DEFINER AS ${escapeLiteral(body)};
       ALTER FUNCTION pg_temp.strata_check() OWNER TO ${owner}`);
     return (await client.query<{ found: string | null }>('SELECT pg_temp.strata_check() AS found')).rows[0]!.found;

@@ -144,12 +144,42 @@ void describe('builds of one Postgres major run side by side', { skip: noDebianP
         `CREATE TABLE t (word text COLLATE "en-x-icu" CHECK (word > 'a')); INSERT INTO t VALUES (${MOVED})`,
         /constraint t_word_check of table public.t in database stratadb is violated/,
       ],
+      [
+        `CREATE DOMAIN late AS text COLLATE "en-x-icu" CHECK (VALUE > 'a'); CREATE TABLE t AS SELECT ${MOVED}::late AS w`,
+        /constraint late_check of domain public.late in database stratadb is violated/,
+      ],
     ] as const;
     for (const [setup, stderr] of cases) {
       await sql('debian', `DROP TABLE IF EXISTS t; ${setup}`);
       await assert.rejects(change('debian', 'distribution'), { stderr });
     }
     assert.equal((await buildsOf('debian'))['main'], 'npm');
+  });
+
+  test('a change of build checks foreign keys, and names outdated generated columns and views', async () => {
+    await create('cased', '--pg-build', 'distribution');
+    // U+10D0 and U+1C90 are a Georgian letter and its capital, which npm's ICU 60 lacks.
+    await sql(
+      'cased',
+      `CREATE COLLATION ci (provider = icu, locale = 'und-u-ks-level2', deterministic = false);
+      CREATE TABLE parent (x text COLLATE ci PRIMARY KEY) PARTITION BY RANGE (x);
+      CREATE TABLE parent0 PARTITION OF parent FOR VALUES FROM (MINVALUE) TO ('m');
+      CREATE TABLE parent1 PARTITION OF parent DEFAULT;
+      CREATE TABLE child (x text COLLATE ci REFERENCES parent) PARTITION BY RANGE (length(x));
+      CREATE TABLE child0 PARTITION OF child DEFAULT;
+      CREATE TABLE logins (x text COLLATE "und-x-icu", folded varchar(9) GENERATED ALWAYS AS (lower(x)) STORED,
+        same text GENERATED ALWAYS AS (x || '.') STORED);
+      INSERT INTO parent VALUES (chr(4304)), ('a'); INSERT INTO child VALUES (chr(7312)), ('A');
+      INSERT INTO logins VALUES (chr(7312)); CREATE MATERIALIZED VIEW folded AS SELECT lower(x) FROM logins;
+      ALTER TABLE parent ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY`,
+    );
+    await assert.rejects(change('cased', 'npm'), { stderr: /child_x_fkey of table public.child0 .* is violated/ });
+    await sql('cased', `DELETE FROM child WHERE x <> 'a'`);
+    const { stdout, stderr } = await change('cased', 'npm');
+    assert.match(stdout + stderr, /has outdated values: run UPDATE public.logins SET folded = DEFAULT/);
+    assert.match(stdout + stderr, /refresh public.folded/);
+    assert.doesNotMatch(stdout + stderr, /same|could not/);
+    assert.equal(await sql('cased', `SELECT bool_and(convalidated) FROM pg_constraint`), 't');
   });
 
   test('a major upgrade to a build with another ICU and no LZ4 checks partitions and rebuilds indexes', async () => {
