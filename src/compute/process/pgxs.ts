@@ -5,7 +5,7 @@
  */
 import { execFile } from 'node:child_process';
 import { existsSync, readdirSync, realpathSync } from 'node:fs';
-import { cp, mkdtemp, rm } from 'node:fs/promises';
+import { cp, mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import { promisify } from 'node:util';
@@ -48,7 +48,8 @@ export async function compileExtension(request: CompileRequest, packagesDir: str
       filter: (path) => existsSync(path),
     });
     progress(`compiling ${directory} for the build ${installation.build} of Postgres ${installation.fullVersion}`);
-    const make = (...args: string[]) => runMake(source, pgConfig, [...args, `DESTDIR=${staged}`], request);
+    const variables = [...(await hostCompilers(work, pgConfig)), `DESTDIR=${staged}`];
+    const make = (...args: string[]) => runMake(source, pgConfig, [...variables, ...args], request);
     // The directory may hold objects for another major. Not every Makefile has this target.
     await make('clean').catch(() => signal.throwIfAborted());
     await make();
@@ -107,15 +108,31 @@ async function ask(pgConfig: string, ...options: string[]): Promise<string[]> {
   return (await promisify(execFile)(pgConfig, options)).stdout.trim().split('\n');
 }
 
+/**
+ * Returns the variables that make PGXS use this host's compilers. Postgres records the toolchain that built it, which
+ * can have warning options that these compilers reject, and xlocale.h, which glibc 2.26 has removed. A script drops the
+ * options, because CFLAGS on the command line would override the Makefile's additions. Bitcode would need clang.
+ */
+async function hostCompilers(work: string, pgConfig: string): Promise<string[]> {
+  const { CC = 'cc', CXX = 'c++' } = process.env;
+  const [flags = ''] = await ask(pgConfig, '--cflags');
+  const warnings = flags.split(' ').filter((flag) => /^-W(?!no-)[\w=-]+$/.test(flag));
+  const [script, include] = [join(work, 'compile'), join(work, 'include')];
+  await mkdir(include);
+  await writeFile(join(include, 'xlocale.h'), '#include <locale.h>\n');
+  const keep = `case $word in ${['-W', ...warnings].join('|')}) ;; *) set -- "$@" "$word" ;; esac`;
+  await writeFile(script, `for word; do shift; ${keep}; done\nexec "$@" -idirafter "\${0%/*}/include"\n`);
+  return [`CC=sh ${script} ${CC}`, `CXX=sh ${script} ${CXX}`, 'AR=ar', 'with_llvm=no'];
+}
+
 async function runMake(
   cwd: string,
   pgConfig: string,
   args: readonly string[],
   { directory, signal }: CompileRequest,
 ): Promise<void> {
-  const { CC = 'cc', CXX = 'c++', PATH = '' } = process.env;
-  // Postgres records the compilers that built it, which this host may lack. Bitcode would need clang.
-  const variables = [`PG_CONFIG=${pgConfig}`, 'USE_PGXS=1', `CC=${CC}`, `CXX=${CXX}`, 'AR=ar', 'with_llvm=no'];
+  const { PATH = '' } = process.env;
+  const variables = [`PG_CONFIG=${pgConfig}`, 'USE_PGXS=1'];
   // Some Makefiles run pg_config by its name.
   const env = { ...process.env, PATH: `${dirname(pgConfig)}:${PATH}` };
   try {

@@ -42,6 +42,11 @@ describe("an operator's own extension", { skip }, () => {
     assert.equal(await platform.psql(`SELECT count(*) FROM pg_available_extensions WHERE name = 'sample'`), '1');
   });
 
+  test("compiles with headers from a newer toolchain, such as conda-forge's for Postgres 18", async () => {
+    const { stdout } = await platform.cli(['extensions', 'install', SOURCE, '--pg-version', '18', '--pg-build', 'npm']);
+    assert.match(stdout, /installed sample for Postgres 18/);
+  });
+
   test('stays as it was if a later version does not compile or load', async () => {
     const source = join(directory, 'source');
     for (const [code, message] of [
