@@ -23,6 +23,7 @@ import { existsSync } from 'node:fs';
 import { basename, isAbsolute, join } from 'node:path';
 import { type Client, escapeIdentifier, escapeLiteral } from 'pg';
 import type { AdoptionReport, RoleSpec } from '../../api/control.ts';
+import { deduplicatesBpchar } from '../../api/settings/pg-builds.ts';
 import { allDone, forEachLimited } from '../../base/concurrency/all-done.ts';
 import { Semaphore } from '../../base/concurrency/semaphore.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -505,7 +506,7 @@ async function checkDatabase(client: Client): Promise<string[]> {
        FROM pg_database WHERE datname = current_database()
      UNION ALL
      SELECT collname, collversion, pg_collation_actual_version(oid) FROM pg_collation
-      WHERE oid IN (SELECT indcoll FROM pg_index, unnest(indcollation) AS indcoll)`,
+      WHERE collprovider <> 'd' AND oid IN (SELECT indcoll FROM pg_index, unnest(indcollation) AS indcoll)`,
   );
   for (const { of, stored, actual } of collation.rows) {
     if (stored === actual) continue;
@@ -513,6 +514,10 @@ async function checkDatabase(client: Client): Promise<string[]> {
       `the collation of ${of} had version ${stored ?? 'none'} and has version ${actual ?? 'none'} here: ` +
         'REINDEX the indexes that use it, then run ALTER DATABASE or ALTER COLLATION … REFRESH COLLATION VERSION',
     );
+  }
+  const deduplicated = await deduplicatedIndexes(client);
+  if (deduplicated.length > 0) {
+    notes.push(`this minor release stores B-tree indexes on char(n) differently: REINDEX ${list(deduplicated)}`);
   }
   const missing = await client.query<{ extname: string }>(
     'SELECT extname FROM pg_extension WHERE extname NOT IN (SELECT name FROM pg_available_extensions)',
@@ -548,10 +553,30 @@ async function checkDatabase(client: Client): Promise<string[]> {
   return notes;
 }
 
+/**
+ * Lists the B-tree indexes on bpchar that an earlier minor release may have deduplicated, if this one no longer does.
+ * A table with a column version was created by a later release.
+ */
+async function deduplicatedIndexes(client: Client): Promise<string[]> {
+  const { rows } = await client.query<{ name: string; version: number }>(
+    `SELECT indexrelid::regclass::text AS name, current_setting('server_version_num')::int AS version
+      FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid JOIN pg_am AS am ON am.oid = relam
+      WHERE indrelid >= $1 AND amname = 'btree' AND relkind = 'i' AND relpersistence = 'p' AND indnatts = indnkeyatts
+        AND EXISTS (SELECT FROM pg_opclass WHERE oid = ANY (indclass) AND opcintype = 'bpchar'::regtype)
+        AND NOT EXISTS (SELECT FROM pg_attribute, pg_options_to_table(attoptions)
+          WHERE attrelid = indrelid AND attnum = 1 AND option_name = 'pg_attver')`,
+    [FIRST_NORMAL_OID],
+  );
+  const buildOf = (version: number) => ({ pgVersion: Math.floor(version / 1e4), fullVersion: `.${version % 1e4}` });
+  return rows.filter(({ version }) => !deduplicatesBpchar(buildOf(version))).map(({ name }) => name);
+}
+
+/** Skips the functions of extensions, whose files can be elsewhere and are checked by name. */
 async function missingLibraries(client: Client): Promise<string[]> {
   const { rows } = await client.query<{ probin: string; libdir: string }>(
-    `SELECT DISTINCT probin, (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR') AS libdir FROM pg_proc
-      WHERE probin IS NOT NULL AND oid >= $1`,
+    `SELECT DISTINCT probin, (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR') AS libdir FROM pg_proc AS p
+      WHERE probin IS NOT NULL AND oid >= $1
+        AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e')`,
     [FIRST_NORMAL_OID],
   );
   return rows

@@ -78,6 +78,10 @@ export function hasUpgradePrograms(binDir: string): boolean {
   return ['pg_ctl', ...PROGRAMS].every((program) => existsSync(join(binDir, program)));
 }
 
+const COLUMN_VERSIONS_ADVICE =
+  '\nThe new build is an earlier minor release than one that has written this data, and lacks its column versions. ' +
+  'Name a later build with --pg-build, or use the upgrade method dump.';
+
 /**
  * Runs pg_upgrade. Throws `bad-request` with its findings if it fails. After any error, the caller must kill the
  * remaining processes.
@@ -122,7 +126,11 @@ export async function runPgUpgrade(options: PgUpgradeOptions): Promise<void> {
   await withTimeLimit(limit, (expiry) => once(child, 'exit', { signal: AbortSignal.any([signal, expiry]) }));
   if (child.exitCode === 0) return;
   const failed = `could not upgrade from Postgres ${options.old.server.pgVersion} to ${options.new.server.pgVersion}`;
-  if (child.signalCode === null) throw new StrataError('bad-request', `${failed}: ${findingsOf(workDir)}`);
+  if (child.signalCode === null) {
+    const findings = findingsOf(workDir);
+    const advice = findings.includes('unrecognized parameter "pg_attver"') ? COLUMN_VERSIONS_ADVICE : '';
+    throw new StrataError('bad-request', `${failed}: ${findings}${advice}`);
+  }
   throw new StrataError('unavailable', `${failed}: pg_upgrade was ended by ${child.signalCode}; try again`);
 }
 
