@@ -11,6 +11,7 @@ import { hostname } from 'node:os';
 import { traitsOf } from '../api/jobs/job-kinds.ts';
 import type { LogFault, Storage, StoredTimeline } from '../api/control.ts';
 import type { HostMemory, MemoryStops } from '../api/settings/host-resources.ts';
+import { describeUnavailableBuild } from '../api/settings/pg-builds.ts';
 import { describeOutgrownBuffers } from '../api/settings/shared-buffers.ts';
 import type { Finding } from '../api/v2/monitoring.ts';
 import { lostWalAdvice } from '../api/wal-status.ts';
@@ -22,6 +23,7 @@ import { examineUploads } from './usage/upload-report.ts';
 import { examineStoppedBranches } from './admission/stopped-branches.ts';
 import { MEMORY_ADVICE } from './admission/wake-queue.ts';
 import type { ControlContext } from './core/context.ts';
+import { knownBuilds } from './core/pg-builds.ts';
 import { isProductionHome } from './core/production.ts';
 import { examineMasks } from './masks/mask-status.ts';
 import { examineReferenceCopies, uncomparedCopies } from './shards/reference-copies.ts';
@@ -80,7 +82,7 @@ export async function examine(parts: BranchParts, repair: boolean, access?: Acce
     ...branches.filter(hasUnknownKind).map((row) => ({
       about: nameOf(row),
       problem: `its kind is unknown (${row.kind}: ${row.holder}), so its data is kept`,
-      advice: 'run the release that created it, or see "Kinds of branches" in docs/internals/control-plane.md',
+      next_step: 'run the release that created it, or see "Kinds of branches" in docs/internals/control-plane.md',
       is_mended: false,
     })),
     ...examineDeletions(parts, nameOf, repair && silent.size === 0),
@@ -89,6 +91,7 @@ export async function examine(parts: BranchParts, repair: boolean, access?: Acce
     ...examineOperations(parts, access),
     ...examineMasks(parts.context),
     ...(await examineUnknown(storage, timelines, new Set(branches.map((row) => row.timeline_id)))),
+    ...(await examineBuilds(parts.context, branches, nameOf)),
     ...ofObjectStore,
     ...(await examineUploads(storage)),
     ...(await examineReferenceCopies(parts, nameOf)),
@@ -121,6 +124,28 @@ export async function restartAdvice({ context, endpoints }: BranchParts): Promis
   };
   const rows = endpoints.records.active().filter((row) => row.creation_source !== TEMPORARY_ENDPOINT);
   return (await Promise.all(rows.filter((row) => row.size_cu === null).map(advise))).flat();
+}
+
+/** Reports the production branches whose build no host has. npm's and the image's builds come with Strata. */
+async function examineBuilds(
+  context: ControlContext,
+  branches: readonly BranchRow[],
+  nameOf: (row: BranchRow) => string,
+): Promise<Finding[]> {
+  const examined = branches.filter((row) => isProductionHome(row) && row.deleted_at === null);
+  const recorded = examined.filter(({ pg_build: name }) => name !== null && name !== 'npm' && name !== 'image');
+  const builds = recorded.length === 0 ? [] : await knownBuilds(context, undefined, true);
+  // No build is listed while an agent does not answer.
+  if (builds.length === 0) return [];
+  const present = builds.filter(({ state }) => state !== 'installable');
+  return recorded
+    .filter((row) => !present.some(({ name, pgVersion }) => name === row.pg_build && pgVersion === row.pg_version))
+    .map((row) => ({
+      about: nameOf(row),
+      problem: 'its endpoints cannot start',
+      next_step: describeUnavailableBuild(row.pg_version, row.pg_build!),
+      is_mended: false,
+    }));
 }
 
 function examineDisk({ disk, config }: ControlContext): readonly Finding[] {

@@ -209,9 +209,13 @@ void describe('builds of one Postgres major run side by side', { skip: noDebianP
     {
       using database = new DatabaseSync(join(platform.dataDir, 'state.db'));
       database.exec(`UPDATE branches SET pg_build = NULL WHERE project_id IN (SELECT id FROM projects
-        WHERE name = 'earlier'); UPDATE projects SET pg_build = NULL WHERE name = 'earlier'`);
+        WHERE name = 'earlier'); UPDATE projects SET pg_build = NULL WHERE name = 'earlier';
+        UPDATE branches SET pg_build = '/gone/bin' WHERE project_id IN (SELECT id FROM projects WHERE name = 'debian')`);
     }
     await platform.start(['--pg-bin-dir', DEBIAN_BIN_DIR]);
+    await assert.rejects(platform.cli(['doctor']), {
+      stdout: /main of project debian: its endpoints cannot start[^]*build \/gone\/bin of Postgres 15 is not installed/,
+    });
     assert.match(platform.output, /have the build npm, and not that of --pg-bin-dir/);
     await create('later');
     assert.deepEqual([await sql('first', HAS_LZ4), await sql('later', HAS_LZ4)], ['f', 't']);
