@@ -1,7 +1,7 @@
 /**
  * Checks what stored rows owe to collations that have changed: their partitions, constraints, generated columns and
- * materialized views. The expressions can call a user's code, so they are parsed and run as their owner, and then rolled
- * back.
+ * materialized views. The expressions can call a user's code, so they are parsed and run as their owner, and then
+ * rolled back.
  */
 import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg';
 import { listed } from '../api/settings/upgrade-notes.ts';

@@ -145,7 +145,7 @@ void describe('builds of one Postgres major run side by side', { skip: noDebianP
         /constraint t_word_check of table public.t in database stratadb is violated/,
       ],
       [
-        `CREATE DOMAIN late AS text COLLATE "en-x-icu" CHECK (VALUE > 'a'); CREATE TABLE t AS SELECT ${MOVED}::late AS w`,
+        `CREATE DOMAIN late AS text CHECK (VALUE COLLATE "en-x-icu" > 'a'); CREATE TABLE t AS SELECT ${MOVED}::late AS w`,
         /constraint late_check of domain public.late in database stratadb is violated/,
       ],
     ] as const;
