@@ -2,7 +2,7 @@
  * The SQL that moves a cluster to another build of Postgres. It runs on the new build, in a copy without clients that
  * is discarded after a failure. No statement runs a user's code as the superuser: REINDEX runs it as the owner.
  */
-import { type Client, DatabaseError, escapeIdentifier } from 'pg';
+import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg';
 import type { BuildDifferences } from '../api/agent.ts';
 import { listed } from '../api/settings/upgrade-notes.ts';
 import { StrataError } from '../base/errors.ts';
@@ -12,6 +12,7 @@ import { DECLARED_LZ4 } from '../follow/physical/lz4.ts';
 import { USED_COLLATIONS, type UsedCollation } from '../follow/source/collations.ts';
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
 import { checkCollatedRows, hasCollation } from './collated-rows.ts';
+import { returnIfFound, runAsOwner, searchPathOf } from './owner-checks.ts';
 
 const DEFAULT_COLLATION = 100;
 
@@ -30,7 +31,9 @@ const COMPRESSIBLE = `
       UNION ALL SELECT rngtypid, rngsubtype FROM pg_range UNION ALL SELECT rngmultitypid, rngsubtype FROM pg_range
     ) AS types(container, part) ON part = nesting.oid)
   SELECT c.oid::regclass::text AS name, string_agg(format('pg_column_compression(%I)', attname), ', ') AS methods,
-    string_agg(format('count(concat(%I))', attname), ', ') FILTER (WHERE atttypid IN (TABLE nesting)) AS reads
+    string_agg(format('count(concat(%I))', attname), ', ') FILTER (WHERE atttypid IN (TABLE nesting)) AS reads,
+    min(relowner)::regrole::text AS owner, EXISTS (SELECT FROM pg_statistic_ext WHERE stxrelid = c.oid UNION ALL
+      SELECT FROM pg_index WHERE indrelid = c.oid AND coalesce(indexprs, indpred) IS NOT NULL) AS "hasExpressions"
   FROM pg_class AS c JOIN pg_attribute ON attrelid = c.oid
   WHERE relkind IN ('r', 'm') AND relispopulated AND relpersistence = 'p'
     AND attlen = -1 AND NOT attisdropped AND attgenerated <> 'v' GROUP BY c.oid ORDER BY 1`;
@@ -58,7 +61,8 @@ const OUTDATED_INDEXES = `
   WITH used AS (SELECT ${DEFAULT_COLLATION} = ANY ($1::oid[]) OR EXISTS (
     SELECT FROM pg_attribute WHERE attcollation = ANY ($1) UNION ALL
     SELECT FROM pg_range WHERE rngcollation = ANY ($1)) AS "isUsed")
-  SELECT indexrelid::regclass::text AS name, indrelid >= ${FIRST_NORMAL_OID} AS "isUsers"
+  SELECT indexrelid::regclass::text AS name, indrelid >= ${FIRST_NORMAL_OID} AS "isUsers",
+    relowner::regrole::text AS owner
   FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid JOIN pg_am AS am ON am.oid = relam, used
   WHERE relkind = 'i' AND relpersistence <> 't' AND (($3 AND indisready
     AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attlen = -1)
@@ -79,11 +83,14 @@ interface Compressible {
   readonly name: string;
   readonly methods: string;
   readonly reads: string | null;
+  readonly owner: string;
+  readonly hasExpressions: boolean;
 }
 
 interface OutdatedIndex {
   readonly name: string;
   readonly isUsers: boolean;
+  readonly owner: string;
 }
 
 interface Database {
@@ -144,11 +151,10 @@ async function findLz4(client: Client): Promise<string[]> {
   try {
     const places = (await client.query<{ place: string }>(DECLARED_LZ4)).rows.map(({ place }) => place);
     if (places.length > 0) return places;
-    for (const { name, methods, reads } of (await client.query<Compressible>(COMPRESSIBLE)).rows) {
-      const { rowCount } = await client.query(`SELECT FROM ONLY ${name} WHERE 'lz4' IN (${methods}) LIMIT 1`);
-      if (rowCount === 1 || (reads !== null && (await needsLz4(client, `SELECT ${reads} FROM ONLY ${name}`)))) {
-        places.push(`rows of ${name}`);
-      }
+    // Otherwise the planner would simplify the expressions of users' constraints.
+    await client.query('SET constraint_exclusion = off');
+    for (const table of (await client.query<Compressible>(COMPRESSIBLE)).rows) {
+      if (await hasLz4Rows(client, table)) places.push(`rows of ${table.name}`);
     }
     if (places.length === 0 && (await needsLz4(client, COMMON_VALUES))) places.push('rows of pg_statistic_ext_data');
     return places;
@@ -156,6 +162,22 @@ async function findLz4(client: Client): Promise<string[]> {
     if (isCompressionError(error)) return ['the system catalogs'];
     throw error;
   }
+}
+
+async function hasLz4Rows(client: Client, table: Compressible): Promise<boolean> {
+  const { name, methods, reads, owner } = table;
+  const find = `SELECT true FROM ONLY ${name} WHERE 'lz4' IN (${methods}) LIMIT 1`;
+  const read = reads === null ? undefined : `SELECT ${reads} FROM ONLY ${name}`;
+  if (!table.hasExpressions) {
+    return (await client.query(find)).rowCount === 1 || (read !== undefined && needsLz4(client, read));
+  }
+  const statements = [returnIfFound(escapeLiteral(find), name), ...(read ? [`EXECUTE ${escapeLiteral(read)};`] : [])];
+  const found = await runAsOwner(client, owner, [name], statements);
+  if (!(found instanceof DatabaseError) || isCompressionError(found)) return found !== null;
+  throw new StrataError(
+    'conflict',
+    `could not search ${name} for LZ4 values (${found.message}): make sure that its owner can read it, and try again`,
+  );
 }
 
 function needsLz4(client: Client, query: string): Promise<boolean> {
@@ -187,7 +209,8 @@ async function rebuildIn(client: Client, database: string, differences: BuildDif
   const { changesIcu, changesBpchar, losesLz4 } = differences;
   const changed = (await client.query<{ oid: string }>(CHANGED_COLLATIONS, [changesIcu])).rows.map(({ oid }) => oid);
   const { rows: indexes } = await client.query<OutdatedIndex>(OUTDATED_INDEXES, [changed, changesBpchar, losesLz4]);
-  for (const { name } of indexes) {
+  for (const { name, owner } of indexes) {
+    await client.query(`SELECT set_config('search_path', $1, false)`, [await searchPathOf(client, owner)]);
     await client.query(`REINDEX INDEX ${name}`).catch((error: unknown) => {
       if (!(error instanceof DatabaseError)) throw error;
       throw new StrataError(
@@ -196,6 +219,7 @@ async function rebuildIn(client: Client, database: string, differences: BuildDif
           'correct its rows or drop it, and try again',
       );
     });
+    await client.query('RESET search_path');
   }
   await client.query(
     `UPDATE pg_collation SET collversion = pg_collation_actual_version(oid)

@@ -3,12 +3,15 @@
  * materialized views. The expressions can call a user's code, so they are parsed and run as their owner, and then
  * rolled back.
  */
-import { type Client, DatabaseError, escapeIdentifier, escapeLiteral } from 'pg';
+import { type Client, DatabaseError, escapeLiteral } from 'pg';
 import { listed } from '../api/settings/upgrade-notes.ts';
 import { StrataError } from '../base/errors.ts';
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
+import { returnIfFound, runAsOwner } from './owner-checks.ts';
 
 const INTEGRITY_VIOLATION_CLASS = '23';
+/** invalid_object_definition, which Postgres reports for empty and overlapping bounds. */
+const INVALID_BOUNDS = '42P17';
 
 /** SQL condition: the stored expression `tree` has one of the collations in $1. */
 export const hasCollation = (tree: string): string =>
@@ -27,8 +30,8 @@ const PARTITIONED = `
     CASE partstrat WHEN 'h' THEN 'HASH' WHEN 'l' THEN 'LIST' ELSE 'RANGE' END AS strategy,
     concat_ws(', ', key.columns, pg_get_expr(partexprs, partrelid)) AS sources, aliases, collated, classes,
     (SELECT coalesce(json_agg(json_build_object('bound', pg_get_expr(relpartbound, child.oid), 'leaves', ARRAY(
-        SELECT json_build_object('name', relid::text, 'schema', leaf.relnamespace::regnamespace::text)
-        FROM pg_partition_tree(child.oid) JOIN pg_class AS leaf ON leaf.oid = relid WHERE leaf.relkind = 'r'))
+        SELECT relid::text FROM pg_partition_tree(child.oid) JOIN pg_class AS leaf ON leaf.oid = relid
+        WHERE leaf.relkind = 'r'))
       ORDER BY child.oid), '[]')
       FROM pg_inherits JOIN pg_class AS child ON child.oid = inhrelid WHERE inhparent = partrelid) AS partitions
   FROM pg_partitioned_table JOIN pg_class AS c ON c.oid = partrelid, LATERAL (
@@ -57,8 +60,7 @@ const CONSTRAINTS = `
         SELECT FROM pg_attribute JOIN pg_collation AS used ON used.oid = attcollation
         WHERE contype = 'f' AND attrelid = confrelid AND attnum = ANY (confkey) AND attcollation = ANY ($1)
           AND (NOT collisdeterministic OR atttypid >= ${FIRST_NORMAL_OID})) AS "isCollated",
-      ARRAY(SELECT json_build_object('name', oid::regclass::text, 'schema', relnamespace::regnamespace::text)
-        FROM pg_class WHERE oid IN (conrelid, confrelid)) AS tables
+      ARRAY(SELECT oid::regclass::text FROM pg_class WHERE oid IN (conrelid, confrelid)) AS tables
     FROM pg_constraint AS k LEFT JOIN pg_class AS c ON c.oid = conrelid LEFT JOIN pg_type AS t ON t.oid = contypid
     WHERE contype IN ('c', 'f') AND convalidated AND coalesce(c.oid, contypid) >= ${FIRST_NORMAL_OID}
       AND (contypid <> 0 OR relkind = 'r' AND relpersistence = 'p')
@@ -66,8 +68,7 @@ const CONSTRAINTS = `
   WHERE "isCollated" OR "callsFunction" ORDER BY parent, name`;
 
 const GENERATED = `
-  SELECT c.oid::regclass::text AS name, relnamespace::regnamespace::text AS schema, relowner::regrole::text AS owner,
-    quote_ident(attname) AS column,
+  SELECT c.oid::regclass::text AS name, relowner::regrole::text AS owner, quote_ident(attname) AS column,
     format('(%s)::%s', pg_get_expr(adbin, adrelid), format_type(atttypid, atttypmod)) AS expression
   FROM pg_attrdef AS d JOIN pg_class AS c ON c.oid = adrelid JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum
   WHERE attgenerated = 's' AND relkind = 'r' AND relpersistence = 'p'
@@ -76,11 +77,6 @@ const GENERATED = `
 const MATERIALIZED_VIEWS = `
   SELECT c.oid::regclass::text AS name FROM pg_rewrite AS r JOIN pg_class AS c ON c.oid = ev_class
   WHERE relkind = 'm' AND relispopulated AND (${hasCollation('ev_action::text')} OR ${callsFunction('r')}) ORDER BY 1`;
-
-interface Table {
-  readonly name: string;
-  readonly schema: string;
-}
 
 interface Partitioned {
   readonly name: string;
@@ -91,7 +87,7 @@ interface Partitioned {
   readonly aliases: string;
   readonly collated: string;
   readonly classes: string;
-  readonly partitions: readonly { readonly bound: string; readonly leaves: readonly Table[] }[];
+  readonly partitions: readonly { readonly bound: string; readonly leaves: readonly string[] }[];
 }
 
 interface Constraint {
@@ -104,10 +100,11 @@ interface Constraint {
   readonly owner: string;
   /** False if only a function can have a changed collation. A violation may then have another cause. */
   readonly isCollated: boolean;
-  readonly tables: readonly Table[];
+  readonly tables: readonly string[];
 }
 
-interface GeneratedColumn extends Table {
+interface GeneratedColumn {
+  readonly name: string;
   readonly owner: string;
   readonly column: string;
   readonly expression: string;
@@ -132,8 +129,15 @@ export async function checkCollatedRows(client: Client, database: string, change
 async function checkPartitions(client: Client, database: string, changed: string[]): Promise<void> {
   for (const table of (await client.query<Partitioned>(PARTITIONED, [changed])).rows) {
     const leaves = table.partitions.flatMap((partition) => partition.leaves);
-    const found = await runAsOwner(client, database, table.owner, leaves, findMisplaced(table));
+    const found = await runAsOwner(client, table.owner, leaves, findMisplaced(table));
     if (found === null) continue;
+    if (found instanceof DatabaseError && found.code !== INVALID_BOUNDS) {
+      throw new StrataError(
+        'conflict',
+        `could not check the partitions of table ${table.name} in database ${database} (${found.message}): ` +
+          'make sure that its owner can compute its partition key, and try again',
+      );
+    }
     const problem =
       found instanceof DatabaseError
         ? `has partitions that fail their check with the collations of the new build (${found.message})`
@@ -154,7 +158,7 @@ async function checkConstraints(client: Client, database: string, changed: strin
     const setup = `UPDATE pg_constraint SET convalidated = false WHERE oid = ${oid};
       GRANT USAGE ON SCHEMA ${schema} TO ${owner};`;
     const validate = `EXECUTE ${escapeLiteral(`ALTER ${kind} ${parent} VALIDATE CONSTRAINT ${name}`)};`;
-    const error = await runAsOwner(client, database, owner, tables, [validate], setup);
+    const error = await runAsOwner(client, owner, tables, [validate], setup);
     if (!(error instanceof DatabaseError)) continue;
     const subject = `constraint ${name} of ${kind} ${parent} in database ${database}`;
     if (constraint.isCollated && error.code?.startsWith(INTEGRITY_VIOLATION_CLASS)) {
@@ -174,7 +178,7 @@ async function findStaleColumns(client: Client, database: string, changed: strin
     const { name, owner, column, expression } = generated;
     // Compare the bytes, because a type may lack equality or ignore the difference.
     const stale = `SELECT true FROM ONLY ${name} WHERE record_image_ne(ROW(${column}), ROW(${expression})) LIMIT 1`;
-    const found = await runAsOwner(client, database, owner, [generated], [returnIfFound(escapeLiteral(stale), name)]);
+    const found = await runAsOwner(client, owner, [name], [returnIfFound(escapeLiteral(stale), name)]);
     if (found === null) continue;
     const problem = found instanceof DatabaseError ? `could not be checked (${found.message})` : 'has outdated values';
     notes.push(
@@ -192,7 +196,7 @@ async function findStaleColumns(client: Client, database: string, changed: strin
  */
 function findMisplaced({ name, strategy, sources, aliases, collated, classes, partitions }: Partitioned): string[] {
   const keysOf = (table: string) => `SELECT ${collated} FROM (SELECT ${sources} FROM ONLY ${table}) AS s(${aliases})`;
-  const first = partitions.flatMap(({ leaves }) => leaves)[0]?.name ?? name;
+  const first = partitions.flatMap(({ leaves }) => leaves)[0] ?? name;
   const setup = [
     `CREATE TEMP TABLE strata_keys AS ${keysOf(first)} WITH NO DATA`,
     `CREATE TEMP TABLE strata_bounds (LIKE pg_temp.strata_keys) PARTITION BY ${strategy} (${classes})`,
@@ -202,46 +206,10 @@ function findMisplaced({ name, strategy, sources, aliases, collated, classes, pa
     ...setup.map((statement) => `EXECUTE ${escapeLiteral(statement)};`),
     ...partitions.flatMap(({ leaves }, n) =>
       leaves.map((leaf) => {
-        const select = escapeLiteral(`SELECT true FROM (${keysOf(leaf.name)}) AS keys WHERE NOT (`);
+        const select = escapeLiteral(`SELECT true FROM (${keysOf(leaf)}) AS keys WHERE NOT (`);
         const constraint = `coalesce(pg_get_partition_constraintdef('pg_temp.strata_${n}'::regclass), 'true')`;
-        return returnIfFound(`${select} || ${constraint} || ') LIMIT 1'`, leaf.name);
+        return returnIfFound(`${select} || ${constraint} || ') LIMIT 1'`, leaf);
       }),
     ),
   ];
-}
-
-function returnIfFound(query: string, table: string): string {
-  return `EXECUTE ${query} INTO has_row; IF has_row THEN RETURN ${escapeLiteral(table)}; END IF;`;
-}
-
-/**
- * Runs PL/pgSQL statements as `owner`, who sees all rows of `tables`. Unlike SET ROLE, a SECURITY DEFINER function
- * cannot return to the superuser. The owner can alter that function, so only the rollback may follow its call. The
- * superuser first runs `setup`.
- */
-async function runAsOwner(
-  client: Client,
-  database: string,
-  owner: string,
-  tables: readonly Table[],
-  statements: readonly string[],
-  setup = '',
-): Promise<string | DatabaseError | null> {
-  const body = `DECLARE has_row boolean; BEGIN ${statements.join('\n')} RETURN NULL; END`;
-  const readable = tables.map(
-    ({ name, schema }) => `GRANT USAGE ON SCHEMA ${schema} TO ${owner}; GRANT SELECT ON ${name} TO ${owner};
-      ALTER TABLE ONLY ${name} DISABLE ROW LEVEL SECURITY;`,
-  );
-  try {
-    await client.query(`BEGIN; SET LOCAL constraint_exclusion = off; UPDATE pg_event_trigger SET evtenabled = 'D';
-      GRANT TEMPORARY ON DATABASE ${escapeIdentifier(database)} TO ${owner}; ${readable.join('\n')} ${setup}
-      CREATE FUNCTION pg_temp.strata_check() RETURNS text LANGUAGE plpgsql SECURITY DEFINER AS ${escapeLiteral(body)};
-      ALTER FUNCTION pg_temp.strata_check() OWNER TO ${owner}`);
-    return (await client.query<{ found: string | null }>('SELECT pg_temp.strata_check() AS found')).rows[0]!.found;
-  } catch (error) {
-    if (error instanceof DatabaseError) return error;
-    throw error;
-  } finally {
-    await client.query('ROLLBACK');
-  }
 }

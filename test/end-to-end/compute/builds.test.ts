@@ -182,6 +182,27 @@ void describe('builds of one Postgres major run side by side', { skip: noDebianP
     assert.equal(await sql('cased', `SELECT bool_and(convalidated) FROM pg_constraint`), 't');
   });
 
+  test("a change of build runs users' functions as their owner, with the owner's search path", async () => {
+    await create('paths', '--pg-build', 'distribution');
+    await sql(
+      'paths',
+      `CREATE EXTENSION earthdistance CASCADE; CREATE TABLE places AS SELECT 1.0::float8 AS a, 'x' AS name;
+      CREATE INDEX ON places USING gist (ll_to_earth(a, a));
+      CREATE FUNCTION norm(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT lower($1)';
+      CREATE FUNCTION bucket(text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$BEGIN
+        ASSERT NOT (SELECT rolsuper FROM pg_roles WHERE rolname = current_user); RETURN left(norm($1), 1); END$$;
+      CREATE INDEX ON places ((name || bucket('A')));
+      CREATE ROLE bob; GRANT bob TO current_user; GRANT CREATE ON SCHEMA public TO bob;
+      CREATE SCHEMA util; CREATE TYPE util.region AS ENUM ('eu');
+      CREATE TABLE t (r util.region, x text) PARTITION BY RANGE (r, bucket(x));
+      CREATE TABLE t1 PARTITION OF t FOR VALUES FROM ('eu', 'a') TO ('eu', 'z'); INSERT INTO t VALUES ('eu', 'Bc');
+      ALTER TABLE t OWNER TO bob; ALTER TABLE t1 OWNER TO bob`,
+    );
+    const { stdout, stderr } = await change('paths', 'npm');
+    assert.doesNotMatch(stdout + stderr, /could not/);
+    assert.equal((await buildsOf('paths'))['main'], 'npm');
+  });
+
   test('a major upgrade to a build with another ICU and no LZ4 checks partitions and rebuilds indexes', async () => {
     await create('upgraded', '--pg-build', 'distribution');
     await sql('upgraded', `${WORDS}; ${HASHED}; ${LZ4_ENTRY}`);
