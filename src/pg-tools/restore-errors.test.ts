@@ -68,3 +68,13 @@ test('a data error for a table that could not be created names the original erro
       'not create locale "de_DE.utf8"; earlier error in TABLE t: collation "german" does not exist',
   );
 });
+
+test('an error for a missing SRID says how to copy the database', () => {
+  const missing = 'Cannot find SRID (990001) in spatial_ref_sys';
+  for (const errors of [
+    [refused('TABLE DATA', 't', missing, 'XX000', 'COPY t FROM stdin')],
+    [refused('TABLE', 't', missing, 'XX000'), refused('TABLE DATA', 't', 'relation "public.t" does not exist')],
+  ]) {
+    assert.match(describeFailure(errors), /990001.*your own SRIDs.*strata follow --method logical/);
+  }
+});

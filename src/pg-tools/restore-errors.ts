@@ -70,6 +70,9 @@ const DUPLICATE_SCHEMA = '42P06';
  * and internal errors.
  */
 const ALWAYS_FATAL = /^(?:08|23|25P02|40|53|55P03|57|58030|XX00[12])/;
+const SRID_ADVICE =
+  'a dump has your own SRIDs after the tables that need them: copy the database with "strata follow --method ' +
+  'logical", or move the data of spatial_ref_sys directly after the extension with "pg_restore --use-list"';
 const CAUSES_MAX = 3;
 const QUOTED_MAX = 60;
 /** Error messages are truncated to this length, because one can quote a whole value. */
@@ -84,8 +87,14 @@ export function restoreError(statement: RestoredStatement, error: Error): Restor
   if (code !== undefined && isHarmless(statement.sql, code)) return undefined;
   const isFatal = code === undefined || ALWAYS_FATAL.test(code) || !mayFail(statement);
   const command = error instanceof DatabaseError ? /strata extensions install .*/.exec(error.hint ?? '') : null;
-  const message = command === null ? error.message : `${error.message} (run "${command[0]}")`;
-  return { ...describe(statement), message, isFatal };
+  const advice =
+    command !== null ? `run "${command[0]}"` : statement.isFromPgDump && isMissingSrid(error) && SRID_ADVICE;
+  return { ...describe(statement), message: advice ? `${error.message} (${advice})` : error.message, isFatal };
+}
+
+/** PostGIS reports an SRID that `spatial_ref_sys` lacks with the SQLSTATE of an internal error. */
+export function isMissingSrid({ message }: Error): boolean {
+  return /Cannot find SRID \(\d+\) in spatial_ref_sys/.test(message);
 }
 
 /**

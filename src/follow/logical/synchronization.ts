@@ -2,11 +2,11 @@
  * Brings the branch to one snapshot of the source. This is the only way in which schema changes and new tables arrive.
  * It reads the schema and the rows that it needs, and ends the snapshot. One transaction of the target then does this:
  *
- *   1. drop what has changed, and create or alter what rows need
+ *   1. drop what has changed, and create or alter what rows need, including the configuration of extensions
  *   2. fill the tables that are new, rewritten or outdated
  *   3. apply the transactions that the snapshot sees, except for those that a table's copy includes
  *   4. create the remaining constraints, indexes and triggers, and set the sequences
- *   5. replace the changed configuration of extensions
+ *   5. replace the changed configuration of extensions again, because its rows can name any object
  *
  * The first copy does steps 1 and 2 in many transactions, so that it can resume.
  */
@@ -22,6 +22,7 @@ import { readSizes, TableCopies } from './copy/table-copies.ts';
 import { UnstreamedChanges } from './copy/unstreamed-changes.ts';
 import type { ViewCopies } from './copy/view-copies.ts';
 import { withAvailableCompression } from './derived/compression.ts';
+import type { ConfigurationCopy } from './derived/extension-configuration.ts';
 import { withBuilds } from './derived/index-builds.ts';
 import { mayReferTo } from './derived/object-references.ts';
 import type { Parts } from './parts.ts';
@@ -77,6 +78,7 @@ export class Synchronization implements Disposable {
       this.snapshot.client,
       this.#wanted.filter(({ table }) => table?.hasRows),
     );
+    const configuration = await this.#parts.configuration.read(this.snapshot, true);
     this.snapshot[Symbol.dispose]();
     await backlog.secure(this.snapshot.barrier);
     await this.#addLabels();
@@ -89,7 +91,7 @@ export class Synchronization implements Disposable {
     );
     const isStale = new Set(stale);
     for (const [i, object] of this.#wanted.entries()) {
-      if (!object.isPostData) await writer.add(object);
+      if (!object.isPostData) await this.#addPreData(writer, object, configuration);
       if (isStale.has(object)) state.set(object);
       if (i % OBJECTS_PER_COMMIT === 0) await this.#checkpoint();
     }
@@ -144,7 +146,7 @@ export class Synchronization implements Disposable {
     if (!comparesContents) this.#activity = { ...this.#activity, [LARGE_OBJECTS]: activity[LARGE_OBJECTS]! };
     const writer = await this.#begin(plan);
     const objectNotes = await objects.write();
-    const mark = await this.#write(writer, tables, before).catch(async (error: unknown) => {
+    const mark = await this.#write(writer, tables, before, configuration).catch(async (error: unknown) => {
       if (error instanceof TablesDiverged) await tables.discard(error.tables);
       throw error;
     });
@@ -173,10 +175,15 @@ export class Synchronization implements Disposable {
   }
 
   /** Creates the objects, and brings the tables to the snapshot. `before` has their previous definitions. */
-  async #write(writer: SchemaWriter, tables: TableCopies, before: readonly Table[]): Promise<Mark> {
+  async #write(
+    writer: SchemaWriter,
+    tables: TableCopies,
+    before: readonly Table[],
+    configuration: ConfigurationCopy,
+  ): Promise<Mark> {
     const { state, applier, privileges } = this.#parts;
     const { phase } = state.summary;
-    for (const object of this.#wanted) if (!object.isPostData) await writer.add(object);
+    for (const object of this.#wanted) if (!object.isPostData) await this.#addPreData(writer, object, configuration);
     // Index expressions run as the table's owner, which needs its privileges on new functions and schemas.
     if (phase === 'following' && this.#request.strategy !== 'recreate all') await privileges.apply(false);
     // The stream finds its rows by the keys. The other indexes can be newer than staged rows, and come later.
@@ -200,6 +207,13 @@ export class Synchronization implements Disposable {
     await followDisabledTriggers(this.#parts.target, this.#disabledTriggers);
     await writer.verify(this.#wanted, this.#catalog.major);
     return mark;
+  }
+
+  /** Adds an object. The configuration follows the last extension, which pg_dump puts before all types and tables. */
+  async #addPreData(writer: SchemaWriter, object: SchemaObject, configuration: ConfigurationCopy): Promise<void> {
+    await writer.add(object);
+    if (object.kind === 'EXTENSION' && object === this.#wanted.findLast(({ kind }) => kind === 'EXTENSION'))
+      await this.#parts.configuration.writeEarly(configuration);
   }
 
   /** Takes the snapshot, and reads its schema. */

@@ -315,6 +315,40 @@ suite('extensions move with their database', { concurrency: true }, () => {
       await move.assertAllWork(prod);
     });
 
+    test('following copies SRIDs before the columns, rows and indexes that need them', async () => {
+      const inSource = (text: string) => move.source.sql(text, 'postgres', 'maps');
+      const srid = (id: number): string =>
+        `INSERT INTO spatial_ref_sys SELECT ${id}, 'own', 1, srtext, proj4text FROM spatial_ref_sys WHERE srid = 4326`;
+      const table = (id: number): string => `${srid(id)};
+        CREATE TABLE t${id} (id int PRIMARY KEY, g geometry, place geography(point, ${id}),
+          mercator geometry GENERATED ALWAYS AS (ST_Transform(g, 3857)) STORED);
+        CREATE INDEX ON t${id} USING gist (ST_Transform(g, 3857));
+        INSERT INTO t${id} VALUES (1, ST_Point(1, 0, ${id}), ST_Point(1, 0, ${id}))`;
+      await move.inSource('CREATE DATABASE maps');
+      await inSource(`CREATE EXTENSION postgis; ${table(990001)}`);
+      const from = ['--from', move.source.url('maps', 'postgres')];
+      const maps = new FollowedProject(
+        move.platform,
+        await move.platform.cliJson<Follow>(['follow', ...from, '--method', 'logical', '--name', 'maps']),
+      );
+      const { stdout } = await move.platform.cli([
+        ...['connection-string', '--project', 'maps', '--database', 'maps', '--role', 'stratadb_owner'],
+      ]);
+      const after = async (change: string, id: number): Promise<string> => {
+        await inSource(change);
+        await maps.applied(await inSource('SELECT pg_current_wal_lsn()'));
+        return sql(`SELECT sum(ST_X(mercator))::int FROM t${id}`, stdout.trim());
+      };
+      const insert = (id: number): string => `${srid(id)}; INSERT INTO t990001 VALUES (${id}, ST_Point(1, 0, ${id}))`;
+      assert.equal(await after(table(990002), 990002), '111319');
+      assert.equal(await after(insert(990003), 990001), '222639');
+      // The stream has a row whose SRID no longer exists.
+      const removal = 'DELETE FROM t990001 WHERE id = 990004; DELETE FROM spatial_ref_sys WHERE srid = 990004';
+      assert.equal(await after(`${insert(990004)}; ${removal}; DELETE FROM t990001 WHERE id = 1`, 990001), '111319');
+      assert.doesNotMatch((await maps.status()).notes.join('\n'), /could not/);
+      await assert.rejects(move.platform.cli(['import', ...from, '--name', 'lacking']), /your own SRIDs/);
+    });
+
     test('an import copies their configuration, and starts no job', async () => {
       const { connection_uri: uri, notes } = await move.platform.cliJson<{ connection_uri: string; notes: string[] }>([
         ...['import', '--from', move.url, '--name', 'imported'],

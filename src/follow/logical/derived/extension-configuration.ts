@@ -124,6 +124,19 @@ export class ExtensionConfiguration {
   }
 
   /**
+   * Writes the rows as soon as the extensions exist, because a column, a row or an index can need them, as with an SRID
+   * of PostGIS. Rows that name later objects may be rejected, so `write` replaces all of them again and reports that.
+   */
+  async writeEarly(copy: ConfigurationCopy): Promise<void> {
+    const relations = [...copy.rows.keys()].filter(({ name }) => name !== JOBS_TABLE);
+    const conditions = await this.#conditionsInTarget(relations);
+    for (const relation of relations) {
+      const condition = conditions.get(relation.name);
+      if (condition !== undefined) await this.#replace(relation, condition, copy);
+    }
+  }
+
+  /**
    * Writes the rows in the target's open transaction, after all objects and roles exist. Returns the notes, and the
    * sequences that the target has too.
    */

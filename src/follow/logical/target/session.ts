@@ -4,6 +4,7 @@
  */
 import { type Client, DatabaseError } from 'pg';
 import { literal, quoteName } from '../../../postgres/sql-text.ts';
+import { isMissingSrid } from '../../../pg-tools/restore-errors.ts';
 import { EXPRESSION_DEFAULTS } from '../../../pg-tools/server-settings.ts';
 import { CONFIG_PARTS, toMap } from '../../source/settings.ts';
 import { closeOnAbort, COMMON_SETTINGS } from '../source/sessions.ts';
@@ -43,7 +44,7 @@ const TRANSIENT = /^(?:08|40|53|57|58|XX|55P03)/;
 
 /** True if the target rejected a statement, and would reject it again. */
 export function isRejection(error: unknown): error is DatabaseError {
-  return error instanceof DatabaseError && !TRANSIENT.test(error.code ?? '');
+  return error instanceof DatabaseError && (!TRANSIENT.test(error.code ?? '') || isMissingSrid(error));
 }
 
 export class TargetSession {
