@@ -75,6 +75,6 @@ test('an error for a missing SRID says how to copy the database', () => {
     [refused('TABLE DATA', 't', missing, 'XX000', 'COPY t FROM stdin')],
     [refused('TABLE', 't', missing, 'XX000'), refused('TABLE DATA', 't', 'relation "public.t" does not exist')],
   ]) {
-    assert.match(describeFailure(errors), /990001.*your own SRIDs.*strata follow --method logical/);
+    assert.match(describeFailure(errors), /990001.*your own SRIDs.*from the running server/);
   }
 });

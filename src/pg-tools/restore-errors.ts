@@ -71,8 +71,8 @@ const DUPLICATE_SCHEMA = '42P06';
  */
 const ALWAYS_FATAL = /^(?:08|23|25P02|40|53|55P03|57|58030|XX00[12])/;
 const SRID_ADVICE =
-  'a dump has your own SRIDs after the tables that need them: copy the database with "strata follow --method ' +
-  'logical", or move the data of spatial_ref_sys directly after the extension with "pg_restore --use-list"';
+  'a dump has your own SRIDs after the tables that need them: import from the running server, ' +
+  'or move the data of spatial_ref_sys directly after the extension with "pg_restore --use-list"';
 const CAUSES_MAX = 3;
 const QUOTED_MAX = 60;
 /** Error messages are truncated to this length, because one can quote a whole value. */

@@ -18,6 +18,8 @@ export type RestoreItem =
   | { readonly kind: 'entry'; readonly entry: DumpEntry }
   /** The end of pg_dump's output. Anything that follows was appended to the dump. */
   | { readonly kind: 'end' }
+  /** The source's own SRIDs of PostGIS, as a JSON array of rows (early-srids.ts). */
+  | { readonly kind: 'srids'; readonly json: string }
   /** One statement, in the dump's encoding. */
   | { readonly kind: 'statement'; readonly sql: Buffer }
   /** A `COPY … FROM stdin` with its data. Data that the caller does not read is skipped. */

@@ -16,6 +16,7 @@ import {
 } from '../restore-errors.ts';
 import type { DumpEntry, RestoreItem } from '../restore-item.ts';
 import { PG_DUMP_PREAMBLE } from './dump-bounds.ts';
+import { EarlySrids } from '../early-srids.ts';
 import { Ownership, unquote } from './ownership.ts';
 import { beginningOf } from './sql-script.ts';
 
@@ -102,6 +103,7 @@ class Restoration {
   #tableCount = 0;
   #rowCount = 0;
   #entry: DumpEntry | undefined;
+  #srids: EarlySrids | undefined;
   /** The role of the last SET SESSION AUTHORIZATION, in the dump's bytes. */
   #grantor: string | undefined;
   #isFromPgDump = false;
@@ -140,6 +142,9 @@ class Restoration {
       case 'connect':
         this.#sourceDatabase = item.database;
         return;
+      case 'srids':
+        this.#srids = new EarlySrids(this.#client, item.json);
+        return;
       case 'statement': {
         const sql = withoutColumnVersion(item.sql);
         return sql === undefined ? undefined : this.#execute(sql);
@@ -174,6 +179,7 @@ class Restoration {
       this.#tables.add(table ?? '');
       this.#onTable(this.#entry?.name ?? table ?? '', ++this.#tableCount);
     }
+    if (table !== undefined) await this.#srids?.beforeData(table);
     // If the script has an open transaction, run the statement under a savepoint. Otherwise an error that the restore
     // tolerates would abort the whole transaction.
     const isGuarded = this.#client.getTransactionStatus() === 'T' && canContinueAfter(statement);
@@ -188,6 +194,7 @@ class Restoration {
       if (isGuarded) await this.#client.query('ROLLBACK TO SAVEPOINT strata_import');
     }
     if (isGuarded) await this.#client.query('RELEASE SAVEPOINT strata_import');
+    await this.#srids?.afterStatement(sql);
   }
 
   async #trackOwners(sql: string, bytes: Buffer): Promise<void> {

@@ -14,7 +14,8 @@ async function read(script: string, size = 1 << 20): Promise<string[]> {
     else if (item.kind === 'connect') items.push(`-> ${item.database}`);
     else if (item.kind === 'end') items.push('[end]');
     else if (item.kind === 'statement') items.push(item.sql.toString());
-    else items.push(`${item.sql.toString()} < ${Buffer.concat(await all(item.data)).toString()}`);
+    else if (item.kind === 'copy')
+      items.push(`${item.sql.toString()} < ${Buffer.concat(await all(item.data)).toString()}`);
   }
   return items;
 }

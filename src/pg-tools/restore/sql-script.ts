@@ -9,6 +9,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { StatementScanner } from '../../postgres/statement-scanner.ts';
 import type { RestoreItem } from '../restore-item.ts';
 import { DumpBounds } from './dump-bounds.ts';
+import { SRIDS_COMMENT } from '../early-srids.ts';
 import { ScriptText } from './script-text.ts';
 
 /**
@@ -63,6 +64,7 @@ class ScriptReader {
       if (script.text.startsWith('--')) {
         const comment = await this.#takeLine();
         if (this.#bounds.noteComment(comment, line)) return { kind: 'end' };
+        if (comment.startsWith(SRIDS_COMMENT)) return { kind: 'srids', json: comment.slice(SRIDS_COMMENT.length) };
         const entry = ENTRY.exec(comment);
         if (entry === null) continue;
         const [, name = '', kind = '', owner = ''] = entry.map(fromBytes);

@@ -3,6 +3,7 @@ import { type DatabaseProperties, PROPERTIES_QUERY, readProperties } from '../da
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatTable } from '../../base/format.ts';
 import type { ImportSource } from '../import-source.ts';
+import { sridsComment } from '../early-srids.ts';
 import {
   SCHEDULER_SETTINGS_QUERY,
   serverSettingsOf,
@@ -103,7 +104,10 @@ async function readServer(parameters: ConnectionParameters, access: SourceAccess
     properties: withServerSettings(readProperties(properties), answer.settings, notes),
     // Dump in the target database's encoding, so that the source server validates or converts every byte. SQL_ASCII
     // data is passed unchanged.
-    script: (encoding) => dump([`--encoding=${encoding}`]),
+    async *script(encoding) {
+      if (answer.extensions.includes('postgis')) yield await sridsComment((query) => access.ask(database, query));
+      yield* dump([`--encoding=${encoding}`]);
+    },
   };
 }
 

@@ -315,7 +315,7 @@ suite('extensions move with their database', { concurrency: true }, () => {
       await move.assertAllWork(prod);
     });
 
-    test('following copies SRIDs before the columns, rows and indexes that need them', async () => {
+    test('following and imports copy SRIDs before the columns, rows and indexes that need them', async () => {
       const inSource = (text: string) => move.source.sql(text, 'postgres', 'maps');
       const srid = (id: number): string =>
         `INSERT INTO spatial_ref_sys SELECT ${id}, 'own', 1, srtext, proj4text FROM spatial_ref_sys WHERE srid = 4326`;
@@ -346,7 +346,9 @@ suite('extensions move with their database', { concurrency: true }, () => {
       const removal = 'DELETE FROM t990001 WHERE id = 990004; DELETE FROM spatial_ref_sys WHERE srid = 990004';
       assert.equal(await after(`${insert(990004)}; ${removal}; DELETE FROM t990001 WHERE id = 1`, 990001), '111319');
       assert.doesNotMatch((await maps.status()).notes.join('\n'), /could not/);
-      await assert.rejects(move.platform.cli(['import', ...from, '--name', 'lacking']), /your own SRIDs/);
+      const imported = await move.platform.cliJson<{ connection_uri: string }>(['import', ...from, '--name', 'atlas']);
+      const contents = `SELECT ST_X(mercator)::int FROM t990002; SELECT count(*) FROM spatial_ref_sys WHERE srid > 990000`;
+      assert.equal(await sql(contents, imported.connection_uri), '111319\n3');
     });
 
     test('an import copies their configuration, and starts no job', async () => {
