@@ -70,6 +70,24 @@ test(
     // PostGIS row as a user's change.
     assert.deepEqual(await diff('created', 'target'), ['update 4326']);
 
+    // A row and a column that need a new row of `spatial_ref_sys`.
+    const places = `CREATE TABLE public.places (id int PRIMARY KEY, g public.geometry,
+      wgs public.geometry GENERATED ALWAYS AS (public.ST_Transform(g, 4326)) STORED)`;
+    const own = `INSERT INTO public.spatial_ref_sys
+      SELECT 990002, 'own', 990002, srtext, proj4text FROM public.spatial_ref_sys WHERE srid = 4326`;
+    await branch('places', 'created', places);
+    await branch('used', 'places', own, `INSERT INTO public.places VALUES (1, 'SRID=990002;POINT(1 1)')`);
+    await branch('typed', 'places', own, 'CREATE TABLE public.sites (g public.geography(Point, 990002))');
+    await branch('main', 'places');
+    const mergeFrom = async (source: string) => {
+      const asked = { ...merge, base: side('places'), theirs: side(source) };
+      return (await mergeDatabases(side('main'), [asked], { isPreview: false, willCommit: () => {} }))[0]!;
+    };
+    assert.match((await mergeFrom('typed')).notes.join(), /public\.spatial_ref_sys: .* cherry-pick the table first/);
+    assert.deepEqual((await mergeFrom('used')).conflicts, []);
+    assert.deepEqual(await run('main', 'SELECT public.ST_AsText(wgs) FROM public.places'), ['POINT(1 1)']);
+    assert.deepEqual((await mergeFrom('typed')).conflicts, []);
+
     // Simulate an extension update, because Debian has only one version of PostGIS.
     await branch(
       'updated',

@@ -254,7 +254,9 @@ export class ChangeMerge {
     const merged: Batch[] = [];
     let ahead: Batch[] = [];
     let characters = 0;
-    for (const pair of pairs) {
+    // Write the configuration tables of extensions first, because generated columns and checks may read them.
+    const turnOf = ({ afterTable }: TablePair): number => Number(afterTable.extension === null);
+    for (const pair of pairs.toSorted((a, b) => turnOf(a) - turnOf(b))) {
       for await (const batch of this.#read(pair, numbering)) {
         if (!composites.fit(pair, batch.changes ?? [])) continue;
         ahead.push(batch);
@@ -266,6 +268,8 @@ export class ChangeMerge {
       }
     }
     await this.#write(ahead);
+    const places = new Map(pairs.map((pair, at) => [pair, at]));
+    merged.sort((a, b) => places.get(a.pair)! - places.get(b.pair)!);
     this.tables.push(...merged.map(({ merging }) => merging.counts));
     this.written.push(...merged.map(({ merging }) => merging.written));
     if (conflicts.all.length > 0) return;

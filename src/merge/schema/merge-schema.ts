@@ -17,6 +17,7 @@ import { dropExpressions, isGenerated } from './generated-columns.ts';
 import { mergeDatabaseProperties } from './merge-database.ts';
 import { mergeFacts, subjectOf } from './merge-facts.ts';
 import { LABELS_REMAIN } from './merge-labels.ts';
+import { mergeMemberPrivileges } from './member-privileges.ts';
 import { mergeProperties, untypingFor } from './merge-properties.ts';
 import { creationOf, newRoles, noteOnRole, rolesIn } from './new-roles.ts';
 import type { Owned } from '../core/owners-path.ts';
@@ -76,6 +77,7 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     conflicts.add({ ...subjectOf(id), ...conflictMessage('partitionedDifferently') });
   }
   const properties = await mergeProperties(sides, conflicts);
+  const members = await mergeMemberPrivileges(sides, conflicts);
   const updates = await extensionUpdates(sides, conflicts);
   if (conflicts.all.length > 0) return { ...NO_STEP, notes: database.notes };
   const plain = dropExpressions(core, facts, merged);
@@ -122,12 +124,14 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     conflicts.add({ ...subjectOf(lost), ...conflictMessage('recreationLosesData', lost.kind, sql) });
   }
   const { before, after, alone } = await statementsOf(sides, merged, actions[0]!, actions[1]!);
+  const afterExtensions = before.findLastIndex((sql) => sql.startsWith('CREATE EXTENSION ')) + 1;
+  const first = before.toSpliced(afterExtensions, 0, ...members.early);
   const withSecrets = new Map(
     actions.flat().flatMap(({ sql }) => (redacted(sql) === sql ? [] : [[redacted(sql), secrets.reveal(sql)] as const])),
   );
   if (withSecrets.size > 0) await asPlatformWith(sides.rights, [sides.ours], () => sides.ours.query(NOT_LOGGED));
   const needed = new Set(actions.flat().flatMap(({ consumes }) => consumes.map(core.encodeId)));
-  const grantees = new Set([...properties.grantees, ...database.grantees]);
+  const grantees = new Set([...properties.grantees, ...database.grantees, ...members.grantees]);
   const roles = newRoles(facts).filter(
     (name) => needed.has(core.encodeId({ kind: 'role', name })) || grantees.has(name),
   );
@@ -135,8 +139,8 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   for (const role of roles) creations.push(await creationOf(sides.theirs, role, rolesIn(facts.ours)));
   return {
     ...{
-      before: [...database.statements, ...updates, ...untypingFor(properties, before), ...plain.statements, ...before],
-      after,
+      before: [...database.statements, ...updates, ...untypingFor(properties, before), ...plain.statements, ...first],
+      after: [...after, ...members.late],
       properties,
       alone: [...creations, ...alone],
       withSecrets,

@@ -77,7 +77,7 @@ const otherGrantor = (acl: string, owner: string): Reported => ({
 });
 /**
  * Reports changes to the objects of an extension. The extension's script defines them, and the merge does not apply
- * later changes.
+ * later changes. Their privileges are merged and checked separately (member-privileges.ts).
  */
 const inExtension = (columns: string, catalog: string, oid: string): Reported =>
   whole(
@@ -137,7 +137,7 @@ export const CATALOGS: Readonly<Record<string, Catalog>> = {
     object: of('pg_class', 'attrelid', 'attnum'),
     merged: `attrelid attname atttypid atttypmod attstattarget attstorage attcompression attnotnull attidentity
       attgenerated attislocal attinhcount attcollation attacl attoptions attfdwoptions`,
-    reported: [inExtension('attname atttypid atttypmod attnotnull attacl', 'pg_class', 'attrelid')],
+    reported: [inExtension('attname atttypid atttypmod attnotnull', 'pg_class', 'attrelid')],
     irrelevant: {
       [DERIVED]: 'attlen attbyval attalign atthasdef',
       [PHYSICAL]: 'attcacheoff attisdropped',

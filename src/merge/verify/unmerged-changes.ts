@@ -7,6 +7,7 @@ import type { Client } from 'pg';
 import type { Conflicts } from '../core/conflicts.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import { asPlatformWith, type UserPrivileges } from '../core/user-privileges.ts';
+import { checkMemberPrivileges } from '../schema/member-privileges.ts';
 import { CATALOGS, type Reported } from './catalogs.ts';
 import { type CatalogValues, readCatalogColumns, readCatalogs, type Selection } from './read-catalogs.ts';
 
@@ -57,6 +58,7 @@ export async function readUnmergedChanges(
     asPlatformWith(rights, clients, () => Promise.all(clients.map((client) => readCatalogs(client, known, rules))));
   const [base, theirs, ours] = await read([sides.base, sides.theirs, sides.ours], rules);
   const all = rules.map((rule, at): Compared => ({ rule, base: base![at]!, theirs: theirs![at]!, ours: ours![at]! }));
+  const findLackingMembers = isSameSchema ? undefined : await checkMemberPrivileges(sides);
   const neverMerged = all.filter(({ rule }) => CATALOGS[rule.catalog]!.merged === undefined);
   return {
     notesAfterConflict: listed(neverMerged.flatMap((each) => notesOn(each, each.ours))),
@@ -68,7 +70,8 @@ export async function readUnmergedChanges(
       const [results] = again.length === 0 ? [] : await read([sides.ours], rulesAgain);
       const resultOf = (each: Compared): CatalogValues => results?.[again.indexOf(each)] ?? each.ours;
       for (const each of all) if (each.rule.isConflict) addConflicts(each, resultOf(each), conflicts);
-      return listed(all.flatMap((each) => notesOn(each, resultOf(each), statements)));
+      const members = ((await findLackingMembers?.()) ?? []).map(noteOnPrivileges);
+      return listed([...members, ...all.flatMap((each) => notesOn(each, resultOf(each), statements))]);
     },
   };
 }
@@ -95,6 +98,12 @@ interface Note {
   readonly object: string;
   readonly isWhole: boolean;
   readonly text: string;
+}
+
+function noteOnPrivileges(object: string): Note {
+  const advice = 'change them in the target branch if needed';
+  const text = `the privileges of ${object} changed in the source branch and are not merged: ${advice}`;
+  return { object, isWhole: false, text };
 }
 
 function notesOn({ rule, base, theirs, ours }: Compared, result: CatalogValues, done: readonly string[] = []): Note[] {

@@ -5,6 +5,7 @@ import { conflictMessage } from '../../core/conflict-messages.ts';
 import type { Conflicts } from '../../core/conflicts.ts';
 import { isGrant } from '../../core/granted-object.ts';
 import { withOwnersPath, type WithPath } from '../../core/owners-path.ts';
+import { readCells } from '../../core/tables.ts';
 import { FUNCTION_REFUSED, type MergeRole } from '../../core/user-privileges.ts';
 import { COMPARING } from '../../diff/compare-databases.ts';
 import { ownedIn } from '../../schema/merge-schema.ts';
@@ -21,6 +22,9 @@ const SHORT_DEADLOCK_TIMEOUT = 'SET LOCAL deadlock_timeout = 10';
 export const MERGING = `BEGIN ISOLATION LEVEL READ COMMITTED; ${WAITING}; ${SHORT_DEADLOCK_TIMEOUT};
   SET LOCAL check_function_bodies = off; ${COMPARING}`;
 const UNDEFINED_OBJECT = '42704';
+/** Selects the configuration tables of extensions whose names are among the words `$1`. */
+const CONFIGURATION_TABLES = `SELECT c.oid::regclass::text FROM pg_extension JOIN pg_class c ON c.oid = ANY (extconfig)
+  WHERE relkind IN ('r', 'p') AND relname = ANY ($1) ORDER BY 1`;
 
 export interface StatementTarget {
   readonly client: Client;
@@ -60,9 +64,23 @@ export async function runStatements(
     // After an earlier statement caused a conflict, an error about a missing object is probably a consequence of it and
     // is not reported.
     if (code !== UNDEFINED_OBJECT || conflicts.all.length === 0) conflicts.add({ kind, schema, table, ...why });
+    if (retry) conflicts.notes.push(...(await notesOnConfiguration(target.client, message)));
     if (retry) break;
   }
   await role?.actAsMergeRole();
+}
+
+/**
+ * Returns advice for each configuration table of an extension that an error names. A statement that precedes the rows
+ * may need a row of such a table. For example, PostGIS looks up the SRID of a new `geography` column.
+ */
+async function notesOnConfiguration(client: Client, error: string): Promise<string[]> {
+  const tables = await readCells(client, CONFIGURATION_TABLES, [error.match(/\w+/g) ?? []]);
+  return tables.map(
+    ([table]) =>
+      `${table}: rows are merged after the schema: if the failed statement needs a row of this table, ` +
+      'cherry-pick the table first, and then merge again',
+  );
 }
 
 /**
