@@ -7,7 +7,7 @@ import { rmSync } from 'node:fs';
 import type { TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { rounds } from '../../extent.ts';
-import { type TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { QUORUM, type TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { randomFrom } from '../pool/random-pipelines.ts';
 import { assertWhole, assertWritable, type Counts, LEDGER, LEDGER_INIT, LedgerWriters } from '../shards/ledger.ts';
 import { assertScrubIsClean, type LostMachines, pause, RECOVERY_STEPS } from './lost-machines.ts';
@@ -18,6 +18,11 @@ const FIRST_STEPS = 5;
 const SPLIT_ROUNDS = 3;
 /** The shards' common point is estimated, and goes back by two seconds during a split. */
 const ALIGNMENT_MS = 3_000;
+/**
+ * A report's time covers the commits that the safekeepers had. A single safekeeper gets a commit after the client's
+ * acknowledgement, and a busy machine takes longer for that than the report assumes.
+ */
+const LATE_TRANSIT_MS = 3_000;
 
 /** Returns the last recovered platform. */
 export async function loseAtRandom(
@@ -29,13 +34,14 @@ export async function loseAtRandom(
   const seed = Number(process.env['STRATA_TEST_SEED'] ?? Date.now() % 2 ** 30);
   t.diagnostic(`seed ${seed}`);
   const random = randomFrom(seed);
+  const transitMs = QUORUM.every((word) => args.includes(word)) ? 0 : LATE_TRANSIT_MS;
   let platform = await machines.startFirst(...args);
   await fill(platform);
   let history = await RandomHistory.begin(platform, randomFrom(seed + 1));
   for (let index = 0; index < FIRST_STEPS; index++) await history.step(index);
   for (let round = 0; round < rounds(1, 6); round++) {
     const old = platform;
-    const load = await startLoad(old, history, round < SPLIT_ROUNDS ? random(4000) : undefined);
+    const load = await startLoad(old, history, transitMs, round < SPLIT_ROUNDS ? random(4000) : undefined);
     await Promise.race([sleep(2000 + random(3000)), load.running]);
     load.end();
     const resume = pause(old);
@@ -56,7 +62,7 @@ export async function loseAtRandom(
     const ledger = report.branches.find((each) => each.project_name === 'ledger' && each.name === 'main')!;
     const recoveredToMs = Date.parse(ledger.recovered_to!);
     t.diagnostic([`lost ${lostAtMs - recoveredToMs} ms`, ...report.warnings].join('; '));
-    const promised = load.acknowledgedBefore(Math.max(recoveredToMs, boundMs));
+    const promised = load.acknowledgedBefore(Math.max(recoveredToMs - transitMs, boundMs));
     await assertWhole(await platform.connect(await ledgerUrl(platform)), promised);
     await assertWritable(await platform.connect(await ledgerUrl(platform)));
     if (fate === 'paused') {
@@ -93,8 +99,8 @@ async function ledgerUrl(platform: TestPlatform): Promise<string> {
   return (await platform.cli(['connection-string', 'main', ...IN_LEDGER])).stdout.trim();
 }
 
-/** `running` rejects if a change fails. After `end`, failures are expected. */
-async function startLoad(platform: TestPlatform, history: RandomHistory, splitAfterMs: number | undefined) {
+/** The writers begin `leadMs` before the changes. `running` rejects if a change fails, except after `end`. */
+async function startLoad(platform: TestPlatform, history: RandomHistory, leadMs: number, splitAfterMs?: number) {
   const url = await ledgerUrl(platform);
   const [payments = 0, rates = 0] = (
     await platform.psql('SELECT balance, version FROM accounts, rates WHERE tenant_id = 1', url)
@@ -108,6 +114,7 @@ async function startLoad(platform: TestPlatform, history: RandomHistory, splitAf
     const { acknowledged } = writers;
     samples.push({ payments: payments + acknowledged.payments, rates: rates + acknowledged.rates, atMs: Date.now() });
   }, 50).unref();
+  await sleep(leadMs);
   const ended = new AbortController();
   const change = async (): Promise<void> => {
     while (!ended.signal.aborted) await history.step();
