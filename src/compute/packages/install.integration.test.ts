@@ -133,7 +133,8 @@ describe('installs are atomic', { skip: build === undefined && 'no builds are pi
   });
 
   test('a package install with invalid arguments names them and installs nothing', async () => {
-    await assert.rejects(extensions(['install', 'vector', '../x']), /no package "\.\.\/x" \(available: postgis/);
+    await assert.rejects(extensions(['install', 'vector', 'x']), /no package "x" \(available: postgis/);
+    await assert.rejects(extensions(['install', 'vector', '../x']), /packages and directories with separate commands/);
     await assert.rejects(
       extensions(['install', 'vector', '--pg-version', '17,14']),
       /no build of vector for Postgres 14/,
