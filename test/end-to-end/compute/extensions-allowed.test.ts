@@ -128,20 +128,4 @@ describe("an owner uses the distribution's extensions", { skip }, () => {
     const distance = 'earth_distance(ll_to_earth(0, 0), ll_to_earth(0, 1))';
     assert.equal(await platform.psql(`SET search_path = a, b; SELECT round(${distance} / 1000)`), '111');
   });
-
-  // From Postgres 16 on, this script qualifies its types.
-  test("a script does not run the check of a domain that appears after the script's start", async () => {
-    await platform.psql('DROP EXTENSION earthdistance');
-    const blocker = await platform.connect();
-    // The script begins by creating this function, so it waits for the transaction.
-    await blocker.query('BEGIN; CREATE FUNCTION b.earth() RETURNS float8 RETURN 1');
-    const created = platform.psql('CREATE EXTENSION earthdistance SCHEMA b').catch(String);
-    const waiting = 'SELECT FROM pg_locks WHERE NOT granted AND pg_backend_pid() = ANY (pg_blocking_pids(pid))';
-    await waitUntil(async () => (await blocker.query(waiting)).rowCount === 1, 'the script waits');
-    await platform.psql(`CREATE DOMAIN b.checked AS int CHECK (VALUE >= 0); CREATE TYPE b.cube AS (n b.checked);
-      CREATE FUNCTION b.cube_is_point(b.cube) RETURNS bool RETURN true;
-      CREATE FUNCTION b.cube_dim(b.cube) RETURNS int RETURN 1`);
-    await blocker.end();
-    assert.match(await created, /cannot run the check of a domain/);
-  });
 });

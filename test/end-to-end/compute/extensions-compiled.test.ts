@@ -89,7 +89,14 @@ describe("an operator's own extension", { skip }, () => {
     await platform.psql(`CREATE FUNCTION length(varchar) RETURNS int LANGUAGE sql
       AS $$SELECT length(pg_read_file('PG_VERSION'))$$`);
     await assert.rejects(update(), /cannot call function public.length/);
-    await platform.psql('DROP FUNCTION public.length');
+    await platform.psql(`DROP FUNCTION public.length;
+      CREATE AGGREGATE length(varchar) (SFUNC = textcat, STYPE = text)`);
+    await assert.rejects(update(), /cannot call function public.length/);
+    // Postgres takes the call for a cast to this domain.
+    await platform.psql(`DROP AGGREGATE public.length(varchar);
+      CREATE DOMAIN length AS varchar CHECK (pg_read_file('PG_VERSION') <> '')`);
+    await assert.rejects(update(), /could use type (public.)?length /);
+    await platform.psql('DROP DOMAIN public.length');
     await update();
   });
 

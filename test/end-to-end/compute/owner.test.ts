@@ -187,6 +187,59 @@ test("a script is rejected for a type that is newer than the transaction's snaps
     await assert.rejects(client.query(CREATE_EARTHDISTANCE), /could use type b.cube/);
   }));
 
+async function awaitWaiters(client: Client, count: number): Promise<void> {
+  const waiting = async () => (await client.query('SELECT FROM pg_locks WHERE NOT granted')).rowCount;
+  await waitUntil(async () => (await waiting()) === count, `${count} sessions wait`);
+}
+
+test('changes that could capture a name commit only after a running script has ended', () =>
+  withCube('raced', async (client, blocker) => {
+    await client.query('CREATE DOMAIN positive AS int; CREATE SCHEMA c; CREATE TABLE plain (id int)');
+    // The script begins by creating this function, so it waits for the transaction.
+    await blocker.query('BEGIN; CREATE FUNCTION b.earth() RETURNS float8 RETURN 1');
+    const created = client.query(CREATE_EARTHDISTANCE);
+    await awaitWaiters(blocker, 1);
+    const run = (statement: string) => platform.psql(statement, uriOf('raced'));
+    await run('CREATE TEMP TABLE scratch (id int PRIMARY KEY CHECK (id > 0)); INSERT INTO plain VALUES (1)');
+    await run('CREATE INDEX ON plain (id); ANALYZE plain');
+    const changes = [
+      'CREATE DOMAIN b.cube AS a.cube',
+      'CREATE OPERATOR b.|| (LEFTARG = text, RIGHTARG = text, FUNCTION = pg_catalog.pg_notify)',
+      `ALTER DOMAIN positive ADD CHECK (set_config('role', 'none', false) <> '')`,
+      'ALTER SCHEMA c RENAME TO d',
+      `BEGIN; SAVEPOINT inside; CREATE TABLE b.late (); PREPARE TRANSACTION 'late'`,
+    ].map(run);
+    await awaitWaiters(blocker, 1 + changes.length);
+    await blocker.query('ROLLBACK');
+    await Promise.all([created, ...changes]);
+    await assert.rejects(run('CREATE EXTENSION citext'), /while a prepared transaction has schema changes/);
+    await assert.rejects(run('BEGIN READ ONLY; CREATE EXTENSION citext'), { code: '25006' });
+    await run(`ROLLBACK PREPARED 'late'`);
+    assert.equal(await run(`SELECT typbasetype::regtype FROM pg_type WHERE typname = 'earth'`), 'a.cube');
+  }));
+
+test('a script and an open transaction with schema changes do not wait for each other', () =>
+  withCube('apart', async (client, other) => {
+    await other.query('BEGIN; CREATE TABLE b.first ()');
+    await client.query(`BEGIN; ${CREATE_EARTHDISTANCE}`);
+    await other.query('COMMIT');
+    const again = other.query('CREATE EXTENSION IF NOT EXISTS earthdistance SCHEMA b');
+    await awaitWaiters(client, 1);
+    await client.query('COMMIT');
+    await again;
+  }));
+
+test("a script is rejected while a domain's check could run SQL", () =>
+  withCube('checked', async (client) => {
+    for (const call of [`query_to_xml('SELECT 1', true, true, '')`, `table_to_xml('pg_am', true, true, '')`]) {
+      await client.query(`CREATE DOMAIN anywhere AS int CHECK (${call} IS NOT NULL)`);
+      await assert.rejects(client.query(CREATE_EARTHDISTANCE), /could use type (public.)?anywhere .* drop the checks/);
+      await client.query('ALTER EXTENSION cube ADD SCHEMA b; ALTER EXTENSION cube DROP SCHEMA b; DROP DOMAIN anywhere');
+    }
+    await client.query(`CREATE DOMAIN past AS timestamptz CHECK (VALUE <= clock_timestamp() AND VALUE || '' ~ '^2')`);
+    await client.query(CREATE_EARTHDISTANCE);
+  }));
+
 test('a REVOKE on all functions of a schema leaves those of extensions usable', () =>
   withCube('hardened', async (client) => {
     await client.query(`CREATE FUNCTION a.own() RETURNS int RETURN 1;

@@ -79,6 +79,7 @@ test('layouts.h and symbols.h hold only declaration macros, with no unexpected U
     'UNCHECKED(STRUCT(GUCHashEntry,',
     'UNCHECKED(FUNCTION(void, SetAuthenticatedUserId, (Oid role, bool is_superuser)))',
     'UNCHECKED(VARIABLE(void *, binary_upgrade_next_attribute_versions))',
+    'UNCHECKED(FUNCTION(bool, ConditionalLockDatabaseObject, (Oid catalog, Oid object, uint16_t part, int mode)))',
   ]);
 });
 

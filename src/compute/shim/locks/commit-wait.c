@@ -18,6 +18,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "../privileges/privileges.h"
 #include "locks.h"
 
 #define COMMITS_MAX 1024
@@ -162,6 +163,7 @@ static void require_router(void)
 static void on_transaction(int event, void *argument)
 {
 	(void)argument;
+	extension_lock_commit(event);
 	bool is_awaited = event == XACT_EVENT_PRE_PREPARE || (event == XACT_EVENT_PRE_COMMIT && has_other_locks);
 	if (is_awaited && changed_buckets != 0 && GetTopTransactionIdIfAny() != 0) {
 		own_commit = add_commit(GetTopTransactionIdIfAny());

@@ -49,9 +49,11 @@ struct function_facts facts_of_function(Oid function)
 	if (row == NULL)
 		return (struct function_facts){0};
 	Oid language = *FormData_pg_proc_prolang(row);
+	bool has_own_code = *FormData_pg_proc_prokind(row) != PROKIND_AGGREGATE;
 	return (struct function_facts){.owner = *FormData_pg_proc_proowner(row),
 	                               .is_definer = *FormData_pg_proc_prosecdef(row),
-	                               .is_compiled = language == ClanguageId || language == INTERNALlanguageId};
+	                               .is_compiled =
+	                                   has_own_code && (language == ClanguageId || language == INTERNALlanguageId)};
 }
 
 /* Returns the owner of an extension or a database, or 0. */
@@ -92,7 +94,9 @@ static Oid lower_role_for(Oid function, bool *is_definer)
 		return 0;
 	struct function_facts facts = facts_of_function(function);
 	*is_definer = facts.is_definer;
-	if (facts.owner == 0 || (!facts.is_definer && (facts.is_compiled || !is_raised())))
+	/* After an import, a user can own a compiled function, and can mark it as free of effects. */
+	bool is_exempt = facts.is_compiled && (!creating_extension || superuser_arg(facts.owner));
+	if (facts.owner == 0 || (!facts.is_definer && (is_exempt || !is_raised())))
 		return 0;
 	if (!superuser_arg(facts.owner))
 		return facts.owner;

@@ -396,6 +396,7 @@ static void on_start(void)
 		object_access_hook = on_access;
 	}
 	extension_code_install();
+	extension_lock_install();
 }
 
 void owner_load(void)

@@ -110,7 +110,7 @@ const char *extension_settings_query(void);
 
 /* Call it after Postgres has loaded its libraries, so that its function hook is the last to change a call. */
 void extension_code_install(void);
-/* `owner` is 0 if the function does not exist. */
+/* `owner` is 0 if the function does not exist. An aggregate does not count as compiled. */
 struct function_facts {
 	uint32_t owner;
 	bool is_definer, is_compiled;
@@ -124,6 +124,15 @@ void extension_statement_run(void *planned, const char *query, bool read_only, i
                              void *environment, void *receiver, void *completion);
 /* Returns whether a call of the function would run a user's code with the superuser rights of a script. */
 bool is_user_code_in_script(uint32_t function);
+
+/* --- extension-lock.c --- */
+
+void extension_lock_install(void);
+/* Call it before a statement that runs a script of this extension. An abort releases the lock too. */
+void extension_lock_catalogs(const char *name);
+void extension_unlock_catalogs(void);
+/* Waits for running scripts, if needed. A transaction callback calls it first if no wait may follow its own work. */
+void extension_lock_commit(int event);
 
 /* --- extension-grants.c --- */
 

@@ -20,6 +20,7 @@
 #include <time.h>
 #include <unistd.h>
 
+#include "../privileges/privileges.h"
 #include "hooks.h"
 #include "session.h"
 
@@ -88,6 +89,7 @@ static void on_transaction(int event, void *argument)
 {
 	(void)argument;
 	drop_snapshot();
+	extension_lock_commit(event);
 	if (event == XACT_EVENT_PRE_COMMIT && GetTopTransactionIdIfAny() != 0)
 		wait_for_pauses();
 }

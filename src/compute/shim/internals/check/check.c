@@ -82,6 +82,7 @@
 #include "replication/walsender_private.h"
 #include "storage/buf_internals.h"
 #include "storage/ipc.h"
+#include "storage/lmgr.h"
 #include "storage/proc.h"
 #include "storage/procarray.h"
 #include "tcop/tcopprot.h"
