@@ -12,6 +12,7 @@ import { StrataError } from '../base/errors.ts';
 import { differentStatements, execute, propertiesOf } from '../pg-tools/database-properties.ts';
 import { settingStatement } from '../postgres/sql-text.ts';
 import { createDatabaseSql } from '../pg-tools/database-locale.ts';
+import { EarlySrids, SRIDS_COMMENT, sridsComment } from '../pg-tools/early-srids.ts';
 import { mirrorPrivileges } from '../pg-tools/privileges/mirror.ts';
 import { runRaw } from '../pg-tools/raw-query.ts';
 import type { DumpEntry } from '../pg-tools/restore-item.ts';
@@ -35,6 +36,8 @@ const COMMON_SETTINGS = `SELECT unnest(setconfig) AS config FROM pg_db_role_sett
   WHERE setrole = 0 AND setdatabase = 0`;
 const BEGINNING_MAX = 200;
 const SETS_PRIVILEGES = /^(?:GRANT|REVOKE|ALTER DEFAULT PRIVILEGES) /;
+const SRID_TABLE = `SELECT extnamespace::regnamespace || '.spatial_ref_sys'
+  FROM pg_extension WHERE extname = 'postgis'`;
 /**
  * pg_dump always emits this statement, but `transaction_timeout` exists only from Postgres 17. A schema copy therefore
  * skips the statement on earlier versions.
@@ -227,7 +230,9 @@ async function copyDump(
   role: string,
   { withData, withHistory }: { readonly withData: boolean; readonly withHistory: boolean },
 ): Promise<void> {
+  const ownSrids = await withSession(from, name, readOwnSrids);
   await withSession(to, name, async (client) => {
+    const srids = new EarlySrids(client, ownSrids?.json ?? '[]');
     let entry: DumpEntry | undefined;
     await client.query(`SET lc_monetary = 'C'`);
     // Privileges are matched by the names of objects, which need not be valid UTF-8 in SQL_ASCII.
@@ -236,8 +241,10 @@ async function copyDump(
     for await (const item of readScript((withData ? dumpDatabase : dumpSchema)(from, name))) {
       if (item.kind === 'entry') ({ entry } = item);
       if (item.kind !== 'statement' && item.kind !== 'copy') continue;
-      if (isMirrored && SETS_PRIVILEGES.test(beginningOf(item.sql))) continue;
+      const beginning = beginningOf(item.sql);
+      if (isMirrored && SETS_PRIVILEGES.test(beginning)) continue;
       if (to.spec.pgVersion < 17 && item.sql.equals(NO_TRANSACTION_TIMEOUT)) continue;
+      if (ownSrids && beginning.startsWith(`COPY ${ownSrids.table} `)) await srids.beforeData(ownSrids.table);
       await make(client, item.sql, role, item.kind === 'copy' ? item.data : undefined).catch((error: Error) => {
         const what = entry === undefined ? item.sql.toString('utf8', 0, BEGINNING_MAX) : `${entry.kind} ${entry.name}`;
         const kind = from.spec.pgVersion === to.spec.pgVersion ? 'schema-only' : `Postgres ${to.spec.pgVersion}`;
@@ -245,12 +252,27 @@ async function copyDump(
         const message = `could not create ${what} in ${copyName}: ${error.message}`;
         throw new StrataError('conflict', message, { cause: error });
       });
+      if (ownSrids) await srids.afterStatement(beginning);
     }
+    // A copy without data keeps no configuration, which can hold secrets.
+    if (ownSrids) await srids.beforeData(ownSrids.table);
     if (isMirrored) await withSession(from, name, (there) => mirrorPrivileges(there, client, to.spec.pgVersion));
   });
   if (withHistory) {
     await withSession(from, name, (there) => withSession(to, name, (here) => copyMigrationHistory(there, here, role)));
   }
+}
+
+/** Returns the user's rows of PostGIS' `spatial_ref_sys`, on which tables can depend. */
+async function readOwnSrids(client: Client): Promise<{ table: string; json: string } | undefined> {
+  const ask = async (text: string) => (await client.query<unknown[]>({ text, rowMode: 'array' })).rows[0]?.[0];
+  const table = await ask(SRID_TABLE);
+  if (typeof table !== 'string') return undefined;
+  await client.query('BEGIN');
+  await actAs(client, 'pg_read_all_data');
+  const json = (await sridsComment(ask)).toString().slice(SRIDS_COMMENT.length);
+  await client.query('COMMIT');
+  return json === '' ? undefined : { table, json };
 }
 
 async function make(client: Client, sql: Buffer, role: string, data?: AsyncIterable<Buffer>): Promise<void> {

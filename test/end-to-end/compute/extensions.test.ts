@@ -41,6 +41,14 @@ test('PostGIS works if the platform is started with --allow-extensions', { skip:
   assert.equal(await count('id = 4711 AND kind = 1'), '1');
   await debian.psql('BEGIN; TRUNCATE spatial_ref_sys; ROLLBACK');
   assert.doesNotMatch((await debian.cli(['dump', '--', '--schema-only'])).stdout, /^(GRANT|REVOKE) .* ON TABLE/m);
+
+  await debian.psql(`INSERT INTO spatial_ref_sys SELECT 990001, 'own', 1, srtext, proj4text FROM spatial_ref_sys
+    WHERE srid = 4326`);
+  await debian.psql('CREATE TABLE sites (at geography(Point, 990001))');
+  await debian.cli(['branches', 'create', 'empty', '--schema-only']);
+  const empty = (await debian.cli(['connection-string', 'empty'])).stdout.trim();
+  const srids = `SELECT srid FROM geography_columns UNION ALL SELECT count(*) FROM spatial_ref_sys WHERE srid = 990001`;
+  assert.equal(await debian.psql(srids, empty), '990001\n0');
 });
 
 test('a pgvector hnsw index works on a new branch', { skip: noCondaPgvector }, async (context) => {

@@ -230,4 +230,17 @@ describe('installed PostGIS works on branches', { skip: noBuild('postgis') || is
     const uri = await strata('connection-string', 'main', '--database', 'copy');
     assert.equal(await platform.psql(`${search}; SELECT max(srid) FROM spatial_ref_sys`, uri), '100\n990000');
   });
+
+  test("an upgrade by dump copies the user's SRIDs before the tables that need them", async () => {
+    const uri = await createBranch('own-srid');
+    await platform.psql(
+      `INSERT INTO spatial_ref_sys SELECT 990001, 'own', 1, srtext, proj4text FROM spatial_ref_sys WHERE srid = 4326`,
+      uri,
+    );
+    await platform.psql(`CREATE TABLE a AS SELECT 'SRID=990001;POINT(1 2)'::geography(Point, 990001) AS at`, uri);
+    await strata('extensions', 'install', 'postgis', '--pg-version', '18');
+    await strata('branches', 'upgrade', 'own-srid', '--to', '18', '--upgrade-method', 'dump');
+    const query = 'SELECT auth_name FROM a JOIN spatial_ref_sys ON srid = ST_SRID(at)';
+    assert.equal(await platform.psql(query, uri), 'own');
+  });
 });
