@@ -70,7 +70,7 @@ describe('text in a new project follows the C.UTF-8 locale', () => {
   let platform: TestPlatform;
 
   before(async () => {
-    platform = await TestPlatform.start({ args: ['--pg-version', '17'] });
+    platform = await TestPlatform.start({ args: ['--pg-version', '17'], env: { STRATA_PROVIDE_LOCALE: '' } });
   });
   after(async () => {
     await platform?.destroy();
@@ -100,6 +100,20 @@ describe('text in a new project follows the C.UTF-8 locale', () => {
       }
     });
   }
+
+  test('a locale that the builtin provider would ignore causes a warning or a hint', async () => {
+    const client = await platform.connect();
+    const hints: unknown[] = [];
+    client.on('notice', ({ hint }) => hints.push(hint));
+    const create = (clauses: string) => client.query(`CREATE DATABASE ${clauses} TEMPLATE template0`);
+    await create(`plain LC_COLLATE 'C.UTF-8'`);
+    await create(`wanted LOCALE_PROVIDER libc LOCALE 'en_US.UTF-8'`);
+    assert.deepEqual(hints.splice(0), []);
+    await create(`ignored LC_COLLATE 'en_US.UTF-8'`);
+    assert.match(hints.join(), /LOCALE_PROVIDER libc/);
+    await assert.rejects(create(`rejected LOCALE 'en_US.UTF-8'`), { hint: /LOCALE_PROVIDER libc/ });
+    await client.end();
+  });
 });
 
 const LOCALES = '/usr/lib/locale';

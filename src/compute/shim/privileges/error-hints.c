@@ -10,6 +10,7 @@
 #include "../wal/wal.h"
 #include "privileges.h"
 
+#define PROVIDER_HINT "To use a locale of the operating system, add TEMPLATE template0 LOCALE_PROVIDER libc."
 #define SCHEMAS_HINT                                                                                                  \
 	"A project owner can do this if the statement has no WHERE clause. Add tables with a WHERE clause in a separate " \
 	"ALTER PUBLICATION ... ADD TABLE."
@@ -47,6 +48,7 @@ static const struct {
     {"must be superuser to create replication users", "",
      "In Postgres 15, create the role with \"strata roles create NAME\". Such a role can replicate if the project has "
      "logical replication enabled."},
+    {"invalid locale name", "for builtin provider", PROVIDER_HINT},
     {"access to library", "",
      "A library runs with all privileges of the server. A project owner can load auto_explain."},
     {"library ", "may not be used as an output plugin",
@@ -112,6 +114,19 @@ static void on_error(ErrorData *error)
 			return;
 		}
 	}
+}
+
+void warn_of_ignored_collation(void)
+{
+	static const char find[] = "SELECT datcollate FROM pg_database WHERE xmin = pg_current_xact_id()::xid"
+	                           " AND datlocprovider = 'b' AND datcollate !~* '^(c|posix)([.]|$)'";
+	const char *collation = query_latest_catalogs(find).first;
+	if (collation == NULL || !errstart(WARNING, NULL))
+		return;
+	errmsg("the new database sorts by code point, because its locale provider \"builtin\" ignores LC_COLLATE \"%s\"",
+	       collation);
+	errhint(PROVIDER_HINT);
+	errfinish(__FILE__, __LINE__, __func__);
 }
 
 void refusal_load(void)

@@ -2,10 +2,10 @@
  * Keeps other sessions from changing what the names in an extension's script resolve to. Without that, the check of
  * extension-script.c could be outdated before the script ends.
  *
- * Postgres releases its locks on catalogs before a commit, so they cannot serve. Instead, a statement that runs a script
- * holds a lock on a database object that does not exist. A transaction that has changed schemas, types, operators or
- * domain constraints needs a conflicting lock to commit. An open transaction therefore does not delay a script, unless
- * it is prepared.
+ * Postgres releases its locks on catalogs before a commit, so they cannot serve. Instead, a statement that runs a
+ * script holds a lock on a database object that does not exist. A transaction that has changed schemas, types,
+ * operators or domain constraints needs a conflicting lock to commit. An open transaction therefore does not delay a
+ * script, unless it is prepared.
  */
 #include <string.h>
 

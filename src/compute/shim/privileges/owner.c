@@ -27,7 +27,7 @@
 static struct {
 	int reassign_owned, create_event_trigger, alter_event_trigger, create_publication, alter_publication, load,
 	    create_extension, alter_extension;
-	int alter_wrapper, grant, revoke;
+	int alter_wrapper, grant, revoke, create_database;
 } tags;
 
 /*
@@ -278,6 +278,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		tags.alter_wrapper = GetCommandTagEnum("ALTER FOREIGN DATA WRAPPER");
 		tags.grant = GetCommandTagEnum("GRANT");
 		tags.revoke = GetCommandTagEnum("REVOKE");
+		tags.create_database = GetCommandTagEnum("CREATE DATABASE");
 		tags.load = GetCommandTagEnum("LOAD");
 	}
 	int tag = CreateCommandTag(planned);
@@ -296,6 +297,8 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	if (tag != tags.create_event_trigger && tag != tags.alter_event_trigger && tag != tags.create_publication &&
 	    tag != tags.alter_publication && tag != tags.load && tag != tags.reassign_owned) {
 		standard_ProcessUtility(planned, query, read_only, context, parameters, environment, receiver, completion);
+		if (tag == tags.create_database && !superuser())
+			warn_of_ignored_collation();
 		return;
 	}
 	Oid user;

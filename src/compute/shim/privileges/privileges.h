@@ -87,6 +87,8 @@ bool outgoing_may_open(const char *path, int flags);
 /* --- error-hints.c --- */
 
 void refusal_load(void);
+/* Call it after CREATE DATABASE. A project's templates have another locale provider than initdb's default. */
+void warn_of_ignored_collation(void);
 
 /* --- extension.c --- */
 
