@@ -1,11 +1,12 @@
 /**
  * Checks the layout of the repository: the direction of imports between directories (see layout.ts), import cycles,
  * directory sizes, line widths, meaningless names, default exports, links between Markdown pages, instructions that
- * would run npm's unrelated package, and the tables that select tests. Prints each violation, and exits with code 1 if
- * there is any. Tests may import anything.
+ * would run npm's unrelated package, the tables that select tests, and generated benchmark results. Prints each
+ * violation, and exits with code 1 if there is any. Tests may import anything.
  */
 import { globSync, readFileSync } from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
+import { staleResults } from '../bench/results/render.ts';
 import { tableViolations } from '../test/runner/affected.ts';
 import { quickSuiteViolations } from '../test/runner/quick-suite.ts';
 import { allFiles } from '../test/runner/tiers.ts';
@@ -38,6 +39,7 @@ const testFiles = allFiles();
 const forbidden = modules.flatMap(forbiddenImports);
 const violations = [
   ...brokenLinks(root),
+  ...staleResults(),
   ...paths.filter((path) => EMPTY_NAMES.has(basename(path))).map((path) => `src/${path}: a name that says nothing`),
   ...paths.filter((path) => path.endsWith('.test.tsx')).map((path) => `src/${path}: the runner finds only *.test.ts`),
   ...modules.flatMap(defaultExports),

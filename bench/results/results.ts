@@ -1,0 +1,304 @@
+/**
+ * The recorded results of the benchmarks. After a run, edit the rows here, and run `bin/node bench/results/render.ts`.
+ * It writes the tables of docs/reference/benchmarks.md and of the README, and the chart. Figures are strings, so that
+ * they keep the precision with which they were measured.
+ */
+
+export interface Table {
+  /** The commands that produce the figures. */
+  readonly commands: readonly string[];
+  /** The release that was measured. Older results did not record it. */
+  readonly release?: string;
+  readonly columns: readonly string[];
+  /** Each key is the first cell of its row. For the chart, the last cell must be a list of ratios. */
+  readonly rows: Readonly<Record<string, readonly string[]>>;
+}
+
+const BENCH = 'npm run bench -- --only';
+const QUICK = 'npm run bench -- --quick --only';
+const BUILT = 'STRATA_MAIN=dist/main.js';
+const RESULT = ['Measurement', 'Result'];
+const RATIO = ['Measurement', 'Postgres', 'Strata', 'Ratio'];
+
+export const RESULTS = {
+  reads: {
+    commands: [`${BENCH} warm-reads`],
+    columns: ['Warm reads: socket; TCP', 'Postgres (tps)', 'Strata (tps)', 'Ratio'],
+    rows: {
+      'Full scan, socket only': ['2.3', '2.3', '0.97'],
+      '1 client': ['13,345; 9,068', '12,110; 8,307', '0.91; 0.92'],
+      '8 clients': ['23,366; 13,250', '20,376; 12,147', '0.87; 0.92'],
+    },
+  },
+  connections: {
+    commands: [`${QUICK} proxy-overhead,pool,sql-over-http`],
+    columns: RESULT,
+    rows: {
+      'Socket handoff, against a direct connection': ['0.98 to 1.09 ×; 0.91 × with a connection per transaction'],
+      'Pooled reads, against PgBouncer 1.18.0': ['0.97 × with 32 clients; 1.11 × with 200'],
+      'Pooler CPU per transaction': ['61 µs; PgBouncer 44 µs'],
+      'Pooled latency, 10,000 clients': ['2.9 s; p99 1.2 × that'],
+      '`POST /sql`, beyond a TCP query': ['0.48 ms; 1.12 ms on the API port'],
+    },
+  },
+  commits: {
+    commands: [`${BENCH} durable-commits,bulk-insert`],
+    columns: ['Commits: socket; TCP', 'Postgres (tps)', 'Strata (tps)', 'Ratio'],
+    rows: {
+      '1 client': ['4,821; 3,571', '4,608; 3,431', '0.96; 0.96'],
+      '8 clients': ['8,537; 4,324', '8,235; 4,018', '0.96; 0.93'],
+      '32 clients': ['7,928; 5,682', '7,657; 5,666', '0.97; 1.00'],
+      'Three safekeepers, 8 clients, socket': ['9,703', '6,006', '0.62'],
+      'Bulk insert, rows/s, socket': ['878,430', '649,809', '0.74'],
+    },
+  },
+  commitCosts: {
+    commands: [`${BENCH} durable-commits,append,commit-latency`],
+    columns: RESULT,
+    rows: {
+      'CPU per commit': ['137 to 359 µs; Postgres 118 to 284 µs'],
+      'CPU per commit, three safekeepers': ['248 µs; Postgres 138 µs'],
+      'Ratio with 1 ms flushes (`--sync-delay 1`)': ['0.91 to 1.01'],
+      'The same, three safekeepers': ['0.53'],
+      'Appending to a safekeeper': ['310 MB/s; RAM disk 401; plain `O_DSYNC` file 1,092'],
+      'Durable write, one safekeeper': ['0.22 ms, p99 0.78; disk alone 0.12'],
+      'Durable write, three safekeepers': ['0.29 ms, p99 1.32; disk alone 0.13'],
+    },
+  },
+  heavyWrites: {
+    commands: [`STRATA_BENCH_GB=2 STRATA_BENCH_SECONDS=90 ${BENCH} heavy-writes`],
+    release: '0.15.0',
+    columns: ['Measurement', 'Ratio'],
+    rows: {
+      'Rate of load, index builds, backfill': ['0.64, 0.55, 0.54'],
+      'Rate of vacuum': ['0.37'],
+      'Rate of random writes': ['0.43'],
+      'Their p99 latency': ['2.9'],
+      'Rate of point reads, join': ['0.42, 0.85'],
+      'Bytes written': ['1.92'],
+    },
+  },
+  wake: {
+    commands: [`${BUILT} ${QUICK} wake`],
+    columns: ['To the first row', 'p50', 'p99', 'Ratio'],
+    rows: {
+      'Start of plain Postgres': ['89 ms', '99 ms', ''],
+      'Wake with the cache': ['98 ms', '164 ms', '1.10'],
+      'Wake without the cache': ['123 ms', '197 ms', '1.38'],
+    },
+  },
+  recovery: {
+    commands: [`${BENCH} wake-reads,failover,empty-disk,recovery,encryption,upload-interval`],
+    columns: RESULT,
+    rows: {
+      'First 300 lookups without the cache': ['100 ms; 31 ms after prefetching'],
+      '`kill -9` of Postgres to the next commit': ['225 ms; maximum 269'],
+      'First row from the bucket': ['728 ms; 249 ms from disk'],
+      'Scan of 750 MB from the bucket': ['6.1 s; 2.28 × the 2.7 s from disk'],
+      '`strata recover` to the first row': ['10.6 s for 1 GB of narrow rows; 9.5 s for 10 GB of wide rows'],
+      'With encryption, against without': ['Scan 0.91 ×; ingest 7.7 MB/s, 1.19 × (noise)'],
+      'Commits, uploading every 5 s against 5 min': ['0.88 and 1.04 × in two runs'],
+    },
+  },
+  scaling: {
+    commands: [`${BENCH} replica-lag,forwarded-writes,scale-up,compute-cache,idle-memory`, `${QUICK} awake-endpoints`],
+    columns: RESULT,
+    rows: {
+      'Replication lag': ['15 ms, p99 19'],
+      'Forwarded write': ['0.9 ms; direct 0.4 ms; the next read 14 ms'],
+      Resizing: ['7 ms on request; 13 s after load starts'],
+      'Adding a replica': ['167 ms on request; 12 s after load starts'],
+      'Reads, 25% of pages cached': ['9,514 tps; fully cached 31,318'],
+      'Writes, 25% of pages cached': ['1,856 tps; fully cached 5,487'],
+      'Idle platform, proportional set size': ['212 MB; 236 MB directly after loading'],
+      'Each active endpoint': ['23 MB, plus 2.9 MB in the platform'],
+    },
+  },
+  branches: {
+    commands: [`${BENCH} control-plane,branch-creation,new-branch,growth`],
+    columns: RESULT,
+    rows: {
+      'Create a branch, idle platform, 1,000 present': ['3.4 ms'],
+      'Its p99': ['8.2 ms; 15 ms with `STRATA_BENCH_BRANCHES=10000`'],
+      'From creation to the first row': ['Branch 66 ms; project 84 ms'],
+      'With 10,000 branches': ['Listing 0.5 s; platform start 2.3 s'],
+      'Pageserver memory per branch': ['5 kB; about 30 kB after a wake'],
+      'Disk per branch': ['18 kB; after a wake, 280 kB more, WAL, and at least 2 MB of cache'],
+      "First branch's read and scan rates": ['0.84 and 0.96 × the warm parent (784 MB); 0.83 and 1.00 (7.5 GB)'],
+      'The same without a lender': ['0.61 and 0.18 (784 MB); 0.37 and 0.16 (7.5 GB)'],
+      "Parent's commits while lending, p99": ['2.4 ms; otherwise 1.1 ms'],
+      "Page reads beside another branch's scan, p99": ['6.1 ms'],
+      'Directly after loading 10 GB': ['Branch creation 60 ms; wake 1 s'],
+      'Memory during that load': ['Pageserver 0.8 GB; safekeepers 0.2 GB'],
+    },
+  },
+  agents: {
+    commands: [`${BENCH} agents`],
+    columns: ['Workers × steps, on 498 MB', 'Steps/s', 'Peak memory, disk', 'Ratio'],
+    rows: {
+      '5 × 20': ['2.1', '2.5, 1.8 GB', '3.4'],
+      '10 × 100': ['2.3', '3.4, 4.5 GB', '3.2'],
+      '1,000 sibling branches': ['2.5', '3.8, 4.3 GB', '3.8'],
+    },
+  },
+  branchBench: {
+    commands: [],
+    release: 'before 0.9.0, except the last row',
+    columns: ['Workflow', '1 warehouse; 5 warehouses'],
+    rows: {
+      '`failure_repro`': ['8; 9 s'],
+      '`data_cleaning`': ['42; 92 s'],
+      '`software_dev`': ['188; 865 s, with about 40 GB of disk'],
+      '`mcts`': ['343; 624 s'],
+      '`simulation`': ['556; 1,160 s. New API connections waited up to two minutes'],
+      '`simulation` on 0.9.0, stopped after 720 s and 774 steps': ['At most 0.99 s for `/health`, 1.4 s for API reads'],
+    },
+  },
+  leases: {
+    commands: [`${BUILT} STRATA_BENCH_GB=1 ${QUICK} leases`],
+    columns: RATIO,
+    rows: {
+      'New database from a pool, 10 MB': ['', '21 ms', ''],
+      'Without a pool, 10 MB': ['43 ms', '84 ms', '1.95'],
+      'Without a pool, 1 GB': ['1,785 ms', '140 ms', '0.08'],
+      'Tests per second, 4 workers, 10 MB': ['27.9', '11.5', '0.41'],
+    },
+  },
+  overload: {
+    commands: [`${BUILT} ${BENCH} busy-branches,overload,many-projects`, `${BENCH} sandbox,confinement`],
+    columns: RESULT,
+    rows: {
+      'Connecting to 60 busy branches': ['4.7 s; maximum 7.2'],
+      'Wake beside their first queries; beside later ones': ['0.8 s, p99 2.3; 1.0 s, p99 2.1'],
+      'Branch creation, the same': ['0.3 s, p99 5.0; 0.2 s, p99 1.1'],
+      'Listing, the same': ['40 ms, p99 526; 34 ms, p99 291'],
+      '300 new branches; 300 wakes at once (0.10.0)': ['First client 1.3; 0.54 s. Last client 88; 53 s'],
+      Meanwhile: ['Longest API read 0.38; 0.21 s. Commit p99 207; 166 ms'],
+      'Commits beside a runaway sandbox (0.13.1, on tmpfs)': ['0.56 × if it inserts; otherwise 0.75 to 0.85 ×'],
+      'Beside its inserts': ['Branch creation 252 ms, not 50; cold wake and scan 1.0 s, not 0.2'],
+      'Confined against unconfined (0.13.1)': ['Reads 1.26 × (noise); commits 1.01 ×; wake time 1.05 ×, cold 0.90 ×'],
+      '5,000 projects, against a small platform': ['Wake 0.99 ×, CLI 1.07 ×; with 10,000 more branches, 1.05 and 0.94'],
+      'Their idle CPU (0.12.0)': ['1.9% of a core'],
+    },
+  },
+  follow: {
+    commands: [`${BUILT} ${BENCH} follow`],
+    columns: ['Postgres 15 source, 1 GB', 'Logical', 'Physical'],
+    rows: {
+      'First copy': ['54 s; 1.48 × `pg_dump` into `psql`', '11 s; 1.95 × `pg_basebackup`'],
+      'Lag at 1,000 commits/s': ['101 ms, p99 269; seconds if short of CPU', '72 ms, p99 165'],
+      'New branch, against an ordinary project': ['241 ms; 1.33 ×', '557 ms; 2.62 ×. At 10 GB, 2.39 × (0.7.1)'],
+      'Cutover without checksums': ['2.1 s', '1.4 s'],
+      '1,200 tables, 5 inserts/s (`follow-load`)': ['Lag 322 ms; 3.8% of a core on the source', ''],
+    },
+  },
+  masks: {
+    commands: [`${BUILT} ${BENCH} masks`],
+    columns: ['Five masked columns', '1 million rows', '10 million rows'],
+    rows: {
+      'First copy, against an import': ['18 s; 2.17 ×', '111 s; 1.31 ×'],
+      'Refresh of 1,000 rows': ['2.8 s', '1.9 s'],
+      'Peak worker memory': ['134 MB', '208 MB'],
+    },
+  },
+  upgrade: {
+    commands: [`${BUILT} STRATA_BENCH_GB=10 ${BENCH} major-upgrade`],
+    columns: ['Postgres 17 to 18', '100 MB', '10 GB'],
+    rows: { Pause: ['5.4 s', '5.8 s'], 'Whole request': ['9.3 s', '10.0 s'] },
+  },
+  cluster: {
+    commands: [`${QUICK} cluster,metadata-latency`],
+    columns: RESULT,
+    rows: {
+      'Ratio of commits, round trips of 0.2 and 1 ms': ['0.86, 0.69'],
+      'Reads, against a direct connection': ['0.63 ×; 0.46 × with the endpoint in `options`'],
+      'Cold wake': ['411 ms'],
+      'CPU time': ['About 2 ms per commit, 450 ms per cold wake'],
+      "Pause of a project's move": ['48 ms; maximum 58'],
+      'Failover after a lost host': ['Compute 5.2 s; pageserver 5.6 s; leader 4.8 s'],
+      'Failover after a kill': ['Agent up to 5.7 s; leader up to 1.8 s'],
+      'A metadata query of 10 s': ['Delays wakes and the API by 10 s; longest commit 49 ms'],
+    },
+  },
+  kubernetes: {
+    commands: ['npm run test:kubernetes'],
+    columns: RESULT,
+    rows: {
+      'To the first row': ['`helm install` 33 s; cold wake 256 ms; new branch 305 ms'],
+      "Failover of a compute's node": ['5.9 s; 11.3 s if it also has the leader, proxy and storage'],
+      'Idle compute pod': ['84 MB'],
+    },
+  },
+  shards: {
+    commands: [
+      `export ${BUILT}`,
+      `${BENCH} shard-routing,shard-report,shard-ingest,shard-split,shard-sizes,shard-undo`,
+    ],
+    columns: RESULT,
+    rows: {
+      'Point reads, 2 shards against unsharded': ['Simple 0.77 ×; extended 0.73 ×; prepared 0.67 ×; latency 1.24 ×'],
+      '`COPY`, the same': ['0.81 ×'],
+      'Writes, 4 shards of 0.25 CU against 1': ['3.38 ×'],
+      'Report over 10 million rows': ['91 s; proxy memory grows from 71 to 108 MiB'],
+      'Split directly after loading': ['431 ms at 1 GB; 1,233 ms at 10 GB'],
+      'Idle split, 1 GB against 0.1 GB': ['1.09 × the time'],
+      'Split under load': ['264 to 526 ms'],
+      'Wait of moving keys': ['Writes 501 to 1,929 ms; reads 296 to 708 ms'],
+      'Wait of writes to staying keys': ['85 to 1,037 ms; 23 to 221 ms before the split'],
+      'Undo, 50,000 rows': ['1.4 s; pause 29 to 67 ms; waits 288 ms (moving), 268 ms (staying)'],
+    },
+  },
+  merge: {
+    commands: [`${BENCH} merging`],
+    columns: ['Merge of 100,000 rows', 'One statement', 'Strata', 'Ratio'],
+    rows: {
+      'Update, insert, delete among 10 million': ['1.0, 0.4, 0.1 s', '4.0, 3.0, 2.5 s', '3.9, 7.3, 23.1'],
+      'Update of an indexed column': ['1.2 s', '5.6 s', '4.8'],
+      'Update, two-column key': ['0.6 s', '4.6 s', '8.4'],
+      'Delete without a key': ['0.3 s', '4.6 s', '15.5'],
+    },
+  },
+  mergeCosts: {
+    commands: [`${BENCH} merging`, `${BUILT} ${BENCH} merge-schema,fast-forward`],
+    columns: RESULT,
+    rows: {
+      'Diff; preview, 1,000 of a million rows': ['83; 192 ms. With cold computes 452; 876 ms'],
+      'Update merge beside writes to other rows': ['4.3 s; p99 6 ms per write'],
+      'Longest wait of one write to a merged row': ['60 ms'],
+      'The same, continuous writes': ['2.1 s for 100,000 rows; 35 ms for 1,000'],
+      'With `--max-wait 100ms`': ['169 ms, and the merge fails'],
+      'Merge of one column, 1,000; 10,000 tables': ["2.0; 2.4 s. Other projects' connections wait up to 193 ms"],
+      'Fast-forward, 20,000; 2 million rows': ['3.3; 4.9 s'],
+    },
+  },
+  coldScan: {
+    commands: [`${QUICK} cold-scan`],
+    columns: ['Measurement', 'Postgres, OS cache', 'Strata', 'Ratio'],
+    rows: { 'Cold scan of 67 MB': ['1,786 MB/s', '391 MB/s', '0.22'] },
+  },
+  pageserver: {
+    commands: [`${QUICK} get-page,ingest,catch-up`, `${BENCH} nested-branches`],
+    columns: RESULT,
+    rows: {
+      'GetPage: image; ten WAL records': ['92 µs, p99 172; 50 µs, p99 638. Without a store 20 to 51 µs'],
+      'The same in batches': ['679; 296 MB/s. Without a store 4,162 MB/s'],
+      'Previously read images': ['60 µs; 1,754 MB/s in batches'],
+      'Through 1,000 nested branches': ['61 µs; root 60 µs; in process 1.34 ×'],
+      'WAL ingest': ['109 MB/s; decoding alone 486'],
+      'Catch-up: one timeline; two': ['59; 93 MB/s. Without threads 53; 68'],
+    },
+  },
+  other: {
+    commands: [],
+    columns: ['Command', 'Result'],
+    rows: {
+      '`bin/strata backup`, 836 MB': ['76 MB in 10 s; later backups 1 s'],
+      '`--only masks-large-refresh`, 120,000 of 2 million rows': ['32 s on a busy machine'],
+      'First `npm start`': ['About 5 s'],
+      '`bin/strata safekeepers add`': ['Commits pause for 2 s'],
+      'API request, metadata in Postgres': ['About 3 × the time with SQLite'],
+      '`CREATE DATABASE … STRATEGY FILE_COPY`': ['About 100 MB/s'],
+      '`npm test`; `npm run test:all`': ['5 min 53 s; 66 min'],
+    },
+  },
+} as const satisfies Record<string, Table>;
