@@ -30,6 +30,8 @@ import { preloading, runSingleUser } from './single-user.ts';
 
 const OUTPUT_LINES = 30;
 const MAKEFILES = ['GNUmakefile', 'makefile', 'Makefile'];
+/** conda-forge's PGXS names gawk, and paths that exist only on the machine that built it. */
+const HOST_TOOLS = ['AR=ar', 'AWK=awk', 'BISON=bison', 'FLEX=flex', 'PERL=perl'];
 
 /** Throws `bad-request` with the compiler's output if the extension does not compile or load. Nothing changes then. */
 export async function compileExtension(request: CompileRequest, packagesDir: string): Promise<CompiledExtension> {
@@ -122,7 +124,7 @@ async function hostCompilers(work: string, pgConfig: string): Promise<string[]> 
   await writeFile(join(include, 'xlocale.h'), '#include <locale.h>\n');
   const keep = `case $word in ${['-W', ...warnings].join('|')}) ;; *) set -- "$@" "$word" ;; esac`;
   await writeFile(script, `for word; do shift; ${keep}; done\nexec "$@" -idirafter "\${0%/*}/include"\n`);
-  return [`CC=sh ${script} ${CC}`, `CXX=sh ${script} ${CXX}`, 'AR=ar', 'with_llvm=no'];
+  return [`CC=sh ${script} ${CC}`, `CXX=sh ${script} ${CXX}`, ...HOST_TOOLS, 'with_llvm=no'];
 }
 
 async function runMake(
