@@ -737,3 +737,27 @@ test('creating a branch stays fast in a project with 1,000 branches', async () =
   // Branch creation should take 10 ms with real storage. The 100 ms limit allows for a busy machine.
   assert(times[10]! < 100, `median ${times[10]!.toFixed(1)} ms`);
 });
+
+test('jobs neither wake an endpoint nor keep it active while pg_cron is not preloaded', async () => {
+  await using world = new World();
+  const { control, metadata } = world;
+  const { project, endpoint } = await control.projects.create({});
+  await control.operations.idle();
+  const preload = (...names: string[]) =>
+    control.projects.update(project.id, { settings: { preload_libraries: { enabled_libraries: names } } });
+  const stateAfterAnHour = async () => {
+    world.nowMs += 3_600_000;
+    await control.pollIdle();
+    await control.operations.idle();
+    return metadata.byId('endpoints', endpoint.id)!.state;
+  };
+  const settings = { pg_settings: { 'cron.database_name': 'stratadb', 'strata.wake_for_jobs': 'on' } };
+  metadata.update('endpoints', endpoint.id, { settings: JSON.stringify(settings) });
+  world.computes.samples.set(endpoint.id, { ...quietSample, jobs: { hasInterval: true } });
+  preload('pg_cron');
+  assert.deepEqual([await stateAfterAnHour(), await stateAfterAnHour()], ['active', 'active']);
+  preload();
+  assert.deepEqual([await stateAfterAnHour(), await stateAfterAnHour()], ['idle', 'idle']);
+  preload('pg_cron');
+  assert.equal(await stateAfterAnHour(), 'active');
+});

@@ -7,6 +7,7 @@
  */
 import { JOBS_DATABASE } from '../../api/settings/preload-libraries.ts';
 import type { ControlContext } from '../core/context.ts';
+import { preloadsScheduler } from '../endpoints/compute-specs.ts';
 import { ownSettingsOf, wakesForJobs } from '../endpoints/pg-settings.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { EndpointRow } from '../metadata/metadata.ts';
@@ -38,6 +39,7 @@ export class JobWakes {
     for (const [id, { atMs }] of this.#starts) if (nowMs - atMs > 2 * RETRY_MS_MAX) this.#starts.delete(id);
     if (disk?.level === 'exhausted') return;
     for (const { id, project_id: projectId, next_job_at: dueMs } of this.#endpoints.records.dueBy(nowMs + LEAD_MS)) {
+      if (!this.#hasScheduler(projectId)) continue;
       const last = this.#starts.get(id);
       const isRetry = last?.dueMs === dueMs;
       if (isRetry && nowMs < last.atMs + last.delayMs) continue;
@@ -58,7 +60,7 @@ export class JobWakes {
     const { computes, now, log } = this.#context;
     const { id, type } = endpoint;
     const database = ownSettingsOf(endpoint)[JOBS_DATABASE];
-    if (database === undefined || type !== 'read_write') return false;
+    if (database === undefined || type !== 'read_write' || !this.#hasScheduler(endpoint.project_id)) return false;
     const wakes = wakesForJobs(endpoint);
     const sample = await computes.activity(id, database).catch((error: unknown) => {
       log.debug({ endpointId: id, err: error }, 'could not read the scheduled jobs of a compute');
@@ -69,5 +71,10 @@ export class JobWakes {
     const isNear = nextInMs <= MARGIN_MS + (wakes ? LEAD_MS : 0);
     if (isNear || (wakes && hasInterval)) this.#neededUntilMs.set(id, now() + (isNear ? nextInMs : LEAD_MS));
     return isStarting || this.isKnownToBeNeeded(id) || sample.clientCount > 0;
+  }
+
+  /** Without the library, the jobs stay in their table but do not run. Their time is kept for when it returns. */
+  #hasScheduler(projectId: string): boolean {
+    return preloadsScheduler(this.#context.metadata.byId('projects', projectId)!);
   }
 }
