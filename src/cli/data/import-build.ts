@@ -17,6 +17,8 @@ const NEEDS = `SELECT json_build_object(
     AND c.oid IN (SELECT attcollation FROM pg_attribute)),
   'extensions', ARRAY(SELECT extname FROM pg_extension))`;
 
+const LZ4_DEFAULT = /^default_toast_compression=lz4$/i;
+
 /** Returns no build if the default fits as well as any other. */
 export async function chooseImportBuild(
   api: PlatformClient,
@@ -35,7 +37,9 @@ export async function chooseImportBuild(
   // The dump reports a source that cannot be read.
   const needs = (await source.ask(NEEDS).catch(() => undefined)) as Needs | undefined;
   if (needs === undefined) return { notes: [] };
-  const has = { lz4: needs.lz4, icu: needs.icu || source.properties?.provider === 'icu' };
+  // These are the settings that the import copies, including those of the server.
+  const defaultsToLz4 = source.properties?.settings.some(({ config }) => LZ4_DEFAULT.test(config));
+  const has = { lz4: needs.lz4 || defaultsToLz4, icu: needs.icu || source.properties?.provider === 'icu' };
   const features = (['lz4', 'icu'] as const satisfies BuildFeature[]).filter((feature) => has[feature]);
   const [best] = builds
     .map((build) => {

@@ -1,6 +1,7 @@
 /** `strata extensions install DIRECTORY`: compiles an extension on this host for a project's build, and allows it. */
 import { resolve } from 'node:path';
 import type { CompileRequest, PackageInstaller } from '../../api/settings/extensions.ts';
+import { deduplicatesBpchar } from '../../api/settings/pg-builds.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { type CliContext, openProject, type ProjectOptions, show } from '../client/context.ts';
 import type { RunningPlatform } from '../client/platform.ts';
@@ -11,6 +12,14 @@ export interface SourceOptions extends ProjectOptions {
 }
 
 type Target = Pick<CompileRequest, 'pgVersion' | 'pgBuild'>;
+
+interface Build {
+  readonly name: string;
+  readonly pg_version: number;
+  readonly version: string;
+  readonly features: readonly string[];
+  readonly is_default: boolean;
+}
 
 /** `platform` is undefined if none runs on this host, as on an agent's host or during an image build. */
 export async function installSources(
@@ -46,7 +55,7 @@ export async function installSources(
   );
 }
 
-async function targetsOf(context: CliContext, options: SourceOptions, isRunning: boolean): Promise<Target[]> {
+export async function targetsOf(context: CliContext, options: SourceOptions, isRunning: boolean): Promise<Target[]> {
   const { pgVersion: pgVersions, pgBuild } = options;
   if (pgVersions !== undefined && (pgBuild !== undefined || !isRunning))
     return pgVersions.map((pgVersion) => ({ pgVersion, pgBuild }));
@@ -57,7 +66,20 @@ async function targetsOf(context: CliContext, options: SourceOptions, isRunning:
   const { api, project } = await openProject(context, options);
   const { builds } = await api.request('GET /builds', { query: {} });
   return (pgVersions ?? [project.pg_version]).map((pgVersion) => {
-    const usual = builds.find((build) => build.pg_version === pgVersion && build.is_default)?.name;
-    return { pgVersion, pgBuild: pgBuild ?? (pgVersion === project.pg_version ? project.pg_build : usual) };
+    if (pgBuild !== undefined || pgVersion === project.pg_version)
+      return { pgVersion, pgBuild: pgBuild ?? project.pg_build };
+    const present = builds.find((build) => build.pg_version === project.pg_version && build.name === project.pg_build);
+    const choosable = builds.filter((build) => build.pg_version === pgVersion && build.is_choosable);
+    return { pgVersion, pgBuild: buildAfterUpgrade(present, choosable)?.name };
   });
+}
+
+/** Chooses as `planBuildChange` in control/upgrade/build-differences.ts does. */
+function buildAfterUpgrade(present: Build | undefined, choosable: readonly Build[]): Build | undefined {
+  const usual = choosable.find((build) => build.is_default);
+  if (present === undefined || usual === undefined) return usual;
+  const wanted = present.features.filter((feature) => feature === 'icu' || feature === 'lz4');
+  const complete = [usual, ...choosable].find(({ features }) => wanted.every((each) => features.includes(each)));
+  const isEarly = (build: Build) => deduplicatesBpchar({ pgVersion: build.pg_version, fullVersion: build.version });
+  return complete === undefined || (isEarly(complete) && !isEarly(present)) ? usual : complete;
 }

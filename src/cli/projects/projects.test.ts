@@ -6,6 +6,12 @@ import { CliError } from '../../base/cli-error.ts';
 import { projectsCommand } from './projects.ts';
 import { storageCommand } from '../admin/storage.ts';
 import { ServedWorld } from '../../../test/clients/served-world.ts';
+import type { PgBuild } from '../../api/settings/pg-builds.ts';
+import { planBuildChange } from '../../control/upgrade/build-differences.ts';
+import type { ImportSource } from '../../pg-tools/import-source.ts';
+import { openProject } from '../client/context.ts';
+import { chooseImportBuild } from '../data/import-build.ts';
+import { targetsOf } from './extension-sources.ts';
 
 test('projects can be deleted, recovered and purged, and reset-password prints a password', async () => {
   await using served = await ServedWorld.open();
@@ -53,4 +59,46 @@ test('projects can be deleted, recovered and purged, and reset-password prints a
   await world.control.projects.create({ name: 'secret', store_passwords: false });
   await assert.rejects(run('connection-string --project secret'), /store_passwords: false.*strata reset-password/);
   assert.match(await run('reset-password --project secret'), /^postgresql:\/\/stratadb_owner:\w+@.*\/stratadb/);
+});
+
+function buildOf(pgVersion: number, name: string, fullVersion: string, features: PgBuild['features']): PgBuild {
+  const flags = { isFallback: name === 'npm', isChoosable: true, isDefault: name === 'npm', reason: '' };
+  return { name, pgVersion, fullVersion, features, state: 'installed', libraries: {}, ...flags };
+}
+
+test('an import chooses a build with LZ4 for a source that compresses with it by default', async () => {
+  await using served = await ServedWorld.open();
+  const builds = [buildOf(17, 'npm', '17.12', ['icu']), buildOf(17, 'conda-forge', '17.10', ['icu', 'lz4'])];
+  Object.assign(served.world.computes, { builds: async () => builds });
+  await served.world.control.projects.create({});
+  const { api } = await openProject(served.context, { output: 'table' });
+  const chosenFor = async (method: string) => {
+    const properties = { settings: [{ role: null, config: `default_toast_compression=${method}` }] };
+    const ask = async () => ({ lz4: false, icu: false, extensions: [] });
+    return (await chooseImportBuild(api, { ask, properties } as unknown as ImportSource, 17)).pgBuild;
+  };
+  assert.deepEqual([await chosenFor('pglz'), await chosenFor('lz4')], [undefined, 'conda-forge']);
+});
+
+test('an extension for another major is compiled for the build that an upgrade would use', async () => {
+  for (const [version, features, expected] of [
+    ['17.10', ['icu', 'lz4'], 'conda-forge'],
+    ['17.12', ['icu', 'lz4'], 'npm'],
+    ['17.10', ['icu'], 'npm'],
+  ] as const) {
+    await using served = await ServedWorld.open();
+    const { world, context } = served;
+    const builds = [
+      buildOf(17, 'distribution', version, features),
+      buildOf(18, 'conda-forge', '18.6', ['icu', 'lz4']),
+      buildOf(18, 'npm', '18.7', ['icu']),
+    ];
+    Object.assign(world.computes, {
+      builds: async (major: number | null) => builds.filter(({ pgVersion }) => pgVersion === (major ?? pgVersion)),
+    });
+    const { branch } = await world.control.projects.create({}, 'distribution');
+    const targets = await targetsOf(context, { output: 'table', pgVersion: [18] }, true);
+    assert.deepEqual(targets, [{ pgVersion: 18, pgBuild: expected }]);
+    assert.equal((await planBuildChange(world.control.context, branch, 18, undefined)).toBuild, expected);
+  }
 });
