@@ -32,6 +32,7 @@ async function checkPgSettings<T extends object>(
   postgres: Postgres,
   settings: T | undefined,
   size?: SizeLimits,
+  stored: PgSettings = {},
 ): Promise<T | undefined> {
   const asked = (settings as { readonly pg_settings?: unknown } | undefined)?.pg_settings ?? undefined;
   if (settings === undefined || asked === undefined) return settings;
@@ -49,7 +50,9 @@ async function checkPgSettings<T extends object>(
   const obstacle = ofLibrary && clusterVersionObstacle(context.metadata, EXTENSIONS_CLUSTER_VERSION);
   if (obstacle) throw new StrataError('conflict', `cannot set ${ofLibrary}, because ${obstacle}`);
   const { shared_buffers: buffers } = checked;
-  if (buffers !== undefined) await checkBuffers(context, buffers, size?.autoscaling_limit_min_cu);
+  // Clients send unchanged settings again, and a stored value may no longer fit a smaller size.
+  if (buffers !== undefined && buffers !== stored['shared_buffers'])
+    await checkBuffers(context, buffers, size?.autoscaling_limit_min_cu);
   const tooOld = checked[WAKE_FOR_JOBS] && clusterVersionObstacle(context.metadata, JOB_WAKES_CLUSTER_VERSION);
   if (tooOld) throw new StrataError('conflict', `cannot set ${WAKE_FOR_JOBS}, because ${tooOld}`);
   await context.computeAdmin.checkSettings(postgres.pg_version, checked, postgres.pg_build);
@@ -66,7 +69,7 @@ async function checkBuffers(
   if (obstacle !== undefined) throw new StrataError('conflict', `cannot set shared_buffers, because ${obstacle}`);
   const bytes = parseBuffers(text);
   if (bytes === undefined || bytes < BUFFERS_BYTES_MIN) {
-    const form = `a size of at least ${formatBytes(BUFFERS_BYTES_MIN)}, such as 512MB or 4GB`;
+    const form = `a size of at least ${formatBytes(BUFFERS_BYTES_MIN)}, such as 512MB or 4GB (units are case-sensitive)`;
     throw new StrataError('bad-request', `shared_buffers must be ${form}, not ${text}`);
   }
   const assertFits = (memoryBytes: number, what: string, advice: string): void => {
@@ -120,14 +123,15 @@ function textOf(name: string, value: unknown): string {
   return text;
 }
 
-/** Validates and normalizes the `pg_settings` in an endpoint's options. `knownSize` is the size that it has so far. */
+/** Validates and normalizes the `pg_settings` in an endpoint's options. `known` is the endpoint, if it exists. */
 export async function withPgSettings<T extends SizeOptions & { readonly settings?: object }>(
   context: ControlContext,
   postgres: Postgres,
   options: T,
-  knownSize?: SizeOptions,
+  known?: EndpointRow,
 ): Promise<T> {
-  const settings = await checkPgSettings(context, postgres, options.settings, sizeLimits(options, knownSize));
+  const size = sizeLimits(options, known?.size_cu === null ? {} : known);
+  const settings = await checkPgSettings(context, postgres, options.settings, size, known && ownSettingsOf(known));
   return settings === undefined ? options : { ...options, settings };
 }
 

@@ -128,7 +128,10 @@ test('a user sets shared_buffers within the size and the host, which restarts th
   const [postmaster] = platform.postmasters();
   await set('main', 'work_mem=8MB');
   assert.deepEqual(platform.postmasters(), [postmaster]);
-  await set('main', 'shared_buffers=default');
+  await set('main', 'shared_buffers=600MB');
+  await set('main', '--cu', '0.25');
+  await set('main', 'work_mem=default');
+  await set('main', 'shared_buffers=default', '--cu', 'none');
   assert.equal(await buffers(), '256MB');
 });
 

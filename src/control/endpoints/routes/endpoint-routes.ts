@@ -75,7 +75,7 @@ export function registerEndpoints({ serve, show, control }: ApiScope): void {
     }
     const home = homeOf(context.metadata, context.metadata.byId('branches', row.branch_id)!)!;
     assertSizeAllowed(context.metadata, home, sizeLimits(options)?.autoscaling_limit_max_cu);
-    const checked = await withPgSettings(context, home, options, row.size_cu === null ? {} : row);
+    const checked = await withPgSettings(context, home, options, row);
     const change = endpoints.lifecycle.update(project, endpoint, checked);
     if (hasSizeOptions(options)) await endpoints.lifecycle.resize(endpoint);
     if (checked.settings === undefined) return changed(change);
