@@ -1,5 +1,5 @@
 /*
- * Ends a wait for storage when Postgres has a cancel, a timeout or a termination to process.
+ * Ends a wait for storage when Postgres has a cancel, a timeout, a termination or a lost client to process.
  *
  * The shim cannot raise the error from within the wait. Postgres may be in the middle of an I/O operation there, and
  * only its own handling of a failed call cleans that up. The call therefore fails with ECANCELED, after the shim has
@@ -23,6 +23,7 @@
  */
 #define _GNU_SOURCE
 #include <errno.h>
+#include <poll.h>
 
 #include "pages/pages.h"
 #include "wal/wal.h"
@@ -58,10 +59,20 @@ static bool may_fail(void)
 	return CritSectionCount <= (uint32_t)(current.kind == WAIT_RELATION_READ ? READ_CRITICAL_SECTIONS() : 0);
 }
 
+/* The timer of client_connection_check_interval only asks for this check. */
+static bool has_lost_client(void)
+{
+	if (!CheckClientConnectionPending || MyProcPort == NULL)
+		return false;
+	struct pollfd client = {.fd = MyProcPort->sock, .events = POLLRDHUP};
+	return poll(&client, 1, 0) > 0;
+}
+
 /* Returns true if ProcessInterrupts would raise an error, provided that interrupts are not held. */
 static bool is_requested(void)
 {
-	if (ProcDiePending || (server_major() >= 17 && TransactionTimeoutPending && TransactionTimeout > 0))
+	if (ProcDiePending || has_lost_client() ||
+	    (server_major() >= 17 && TransactionTimeoutPending && TransactionTimeout > 0))
 		return true;
 	if (QueryCancelHoldoffCount > 0)
 		return false;

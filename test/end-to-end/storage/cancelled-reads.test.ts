@@ -77,6 +77,8 @@ test('interrupts end a wait for a page', async (context) => {
     await client.query('BEGIN; SET LOCAL statement_timeout = 200');
     await assert.rejects(client.query(sql), error).finally(() => client.query('ROLLBACK'));
   };
+  const lost = await open();
+  pids.set(lost, await one(lost, 'SET client_connection_check_interval = 200; SELECT pg_backend_pid()'));
   await waitEvent(first);
   await timeOut(pooled, 'SELECT pg_sleep(60)');
   // Signalling a session reads catalogs too.
@@ -113,6 +115,14 @@ test('interrupts end a wait for a page', async (context) => {
     await untilWaiting(terminated);
     await signal('terminate', terminated);
     await reading;
+  });
+
+  await context.test('client_connection_check_interval ends the session of a lost client', async () => {
+    const reading = assert.rejects(lost.query(scan('scanned')));
+    await untilWaiting(lost);
+    await lost.end();
+    await reading;
+    await waitUntil(async () => (await waitEvent(lost)) === 'undefined', 'the session has ended', 10_000);
   });
 
   if (major >= 17) {
