@@ -69,7 +69,7 @@ async function checkBuffers(
   if (obstacle !== undefined) throw new StrataError('conflict', `cannot set shared_buffers, because ${obstacle}`);
   const bytes = parseBuffers(text);
   if (bytes === undefined || bytes < BUFFERS_BYTES_MIN) {
-    const form = `a size of at least ${formatBytes(BUFFERS_BYTES_MIN)}, such as 512MB or 4GB (units are case-sensitive)`;
+    const form = `a size of at least ${formatBytes(BUFFERS_BYTES_MIN)}, with a unit as in 512MB or 4GB`;
     throw new StrataError('bad-request', `shared_buffers must be ${form}, not ${text}`);
   }
   const assertFits = (memoryBytes: number, what: string, advice: string): void => {
