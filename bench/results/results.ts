@@ -78,6 +78,17 @@ export const RESULTS = {
       'Bytes written': ['1.92'],
     },
   },
+  soak: {
+    commands: [`${BUILT} npm run soak -- --minutes 18`],
+    release: '0.16.0',
+    columns: ['Median of each quarter', '1', '2', '3', '4'],
+    rows: {
+      'Disk, MB': ['1,287', '1,535', '1,601', '1,643'],
+      'Memory, MB': ['1,563', '1,639', '1,681', '1,702'],
+      'Open files': ['1,082', '1,090', '1,245', '1,145'],
+      'Commits per second': ['1,813', '1,909', '1,903', '1,738'],
+    },
+  },
   wake: {
     commands: [`${BUILT} ${QUICK} wake`],
     columns: ['To the first row', 'p50', 'p99', 'Ratio'],
