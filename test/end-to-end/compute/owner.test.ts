@@ -294,7 +294,8 @@ test('event triggers and publications can be altered or transferred only by thei
     ]);
     // REASSIGN OWNED also transfers event triggers and publications, but only to another project owner.
     await platform.cli(['roles', 'create', 'successor']);
-    await client.query('GRANT successor TO CURRENT_USER');
+    // Postgres transfers the objects in no fixed order, so the function may precede the database and its schema.
+    await client.query('GRANT successor TO CURRENT_USER; GRANT CREATE ON SCHEMA public TO successor');
     await errorOf(client.query('REASSIGN OWNED BY CURRENT_USER TO plain'));
     await client.query('REASSIGN OWNED BY CURRENT_USER TO successor');
     const { rows: owners } = await client.query(

@@ -64,12 +64,14 @@ suite('production beside an endless writer', () => {
     const table = `orders_${++tableCount}`;
     const count = `SELECT count(*) FROM ${table}`;
     await platform.psql(`CREATE TABLE ${table} AS SELECT repeat('x', 200) FROM generate_series(1, ${ROW_COUNT})`);
-    const pageCount = Number(await platform.psql(`SELECT pg_relation_size('${table}') / 8192`));
+    // Postgres extends the table by more pages than it fills, and the WAL does not contain the empty ones.
+    const pageCount = Number(await platform.psql(`SELECT count(DISTINCT (ctid::text::point)[0]) FROM ${table}`));
     const child = await createBranch();
     await dropCacheOfMain();
     const servedBefore = await pagesServed();
     assert.equal(await platform.psql(count), String(ROW_COUNT));
-    assert((await pagesServed()) - servedBefore >= pageCount, 'the table was read from the pageserver');
+    const served = (await pagesServed()) - servedBefore;
+    assert(served >= pageCount, `the pageserver served ${served} pages for a table of ${pageCount}`);
     assert.equal(await platform.psql(count, child.uri), String(ROW_COUNT));
   }
 
