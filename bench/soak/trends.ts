@@ -19,7 +19,7 @@ export type Sample = readonly Measurement[];
 export interface Trend {
   readonly name: string;
   readonly isPart: boolean;
-  /** The median of each quarter of the run. */
+  /** For each quarter of the run, the mean of a rate, or the median of another measurement. */
   readonly quarters: readonly number[];
   readonly isLevel: boolean;
 }
@@ -31,7 +31,9 @@ export function trendsOf(samples: readonly Sample[]): Trend[] {
   return (samples[0] ?? []).map(({ name, isRate = false, isPart = false }, index) => {
     const values = samples.map((sample) => sample[index]!.value);
     const boundary = (quarter: number): number => Math.round((values.length * quarter) / 4);
-    const quarters = [0, 1, 2, 3].map((quarter) => median(values.slice(boundary(quarter), boundary(quarter + 1))));
+    // A rate is low during each refresh and high between them, so its median would jump between the two.
+    const middle = isRate ? mean : median;
+    const quarters = [0, 1, 2, 3].map((quarter) => middle(values.slice(boundary(quarter), boundary(quarter + 1))));
     const [third, last] = [quarters[2]!, quarters[3]!];
     const isLevel = isRate ? last > 0 && last >= third * (1 - TOLERANCE) : last <= third * (1 + TOLERANCE);
     return { name, isPart, quarters, isLevel };
@@ -45,5 +47,9 @@ export function formatTrends(trends: readonly Trend[]): string {
   const rows = trends.map(({ name, isPart, quarters, isLevel }) =>
     line(isPart ? `  ${name}` : name, [...quarters.map((value) => value.toFixed(0)), isLevel ? 'yes' : 'no']),
   );
-  return [line('median of quarter', ['1', '2', '3', '4', 'levels off']), ...rows].join('\n');
+  return [line('quarter', ['1', '2', '3', '4', 'levels off']), ...rows].join('\n');
+}
+
+function mean(values: readonly number[]): number {
+  return values.reduce((sum, value) => sum + value, 0) / values.length;
 }
