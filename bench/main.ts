@@ -33,6 +33,7 @@ import { forwardedWrites } from './proxy/forwarded-writes.ts';
 import { getPage } from './storage/get-page.ts';
 import { growth } from './storage/growth.ts';
 import { heavyWrites } from './storage/heavy-writes.ts';
+import { history } from './branches/history.ts';
 import { idleMemory } from './compute/idle-memory.ts';
 import { ingest } from './storage/ingest.ts';
 import { largeDatabase } from './branches/large-database.ts';
@@ -52,6 +53,7 @@ import { pool } from './proxy/pool.ts';
 import { encryption, recovery, uploadInterval } from './storage/recovery.ts';
 import { redo } from './storage/redo.ts';
 import { replicaLag } from './compute/replica-lag.ts';
+import { revert } from './branches/revert.ts';
 import { sandbox } from './compute/sandbox.ts';
 import { scale as sizes } from './storage/scale.ts';
 import { scaleUp } from './compute/scale-up.ts';
@@ -116,7 +118,9 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   'many-tables': manyTables,
   merging,
   'merge-schema': mergeSchema,
+  revert,
   'fast-forward': fastForward,
+  history,
   'major-upgrade': majorUpgrade,
   follow,
   'follow-branch': followBranch,

@@ -2,7 +2,7 @@
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { Command, Option } from 'commander';
-import { FORMER_NAMES, fullName, SHORT_NAMES } from '../src/cli/aliases.ts';
+import { FORMER_NAMES, fullName, REPLACED_COMMANDS, SHORT_NAMES } from '../src/cli/aliases.ts';
 import { projectCommand } from '../src/cli/client/context.ts';
 import { commandTree } from '../src/cli/program.ts';
 
@@ -85,7 +85,12 @@ export function inertProgram(): Promise<Command> {
 
 function aliasSection(): string[] {
   const shortNames = Object.entries(SHORT_NAMES).map(([name, short]) => `\`${short}\` for \`${name}\``);
-  const rows = FORMER_NAMES.map(
+  const replaced = Object.entries(REPLACED_COMMANDS).map(([former, current]) => ({
+    command: 'strata',
+    former,
+    current,
+  }));
+  const rows = [...replaced, ...FORMER_NAMES].map(
     ({ command, former, current }) => `| \`${command}\` | \`${former}\` | \`${current}\` |`,
   );
   return [

@@ -72,7 +72,10 @@ export const CLIENT = {
  * `control/masks/routes/`: a route may use every feature, and no feature may import a route.
  */
 export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
-  agent: ['main.ts', 'gateway', 'shards', 'masking', 'following', '.', 'merging', 'scripts', 'recording', 'resources'],
+  agent: [
+    ...['main.ts', 'gateway', 'shards', 'masking', 'following', '.', 'merging'],
+    ...['history', 'scripts', 'recording', 'resources'],
+  ],
   api: [
     'agent.ts',
     'masker',
@@ -86,6 +89,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
     'database-imports.ts',
     'v2',
     '.',
+    'history',
     'jobs',
     'recovery',
     'access',
@@ -110,6 +114,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
     'data',
     'follow',
     'shards',
+    'history',
     'branches',
     'masks',
     'projects',
@@ -132,11 +137,14 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
     'cgroups',
   ],
   console: [
-    ...['main.tsx', 'lazy-pages.tsx', 'members', 'platform', 'settings', 'operations', 'activity', 'monitoring'],
+    ...['main.tsx', 'shell', 'lazy-pages.tsx', 'overview'],
+    ...['members', 'platform', 'settings', 'operations', 'activity', 'monitoring'],
     ...[
       'masks',
+      'snapshots',
       'shards',
       'tables',
+      'history',
       'databases',
       'merge',
       'compare',
@@ -149,14 +157,27 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
     ],
   ],
   control: [
-    ...['main.ts', 'http', 'admin', 'routes', 'users', '.', 'follow', 'gateways', 'shards', 'masks', 'merge', 'diff'],
-    ...['upgrade', 'history', 'projects', 'branches'],
+    ...['main.ts', 'http', 'admin', 'routes', 'users', '.', 'follow', 'gateways', 'shards', 'masks', 'merge'],
+    ...['commits', 'diff', 'upgrade', 'history', 'projects', 'branches'],
     ...['scaling', 'endpoints', 'quotas', 'admission', 'usage', 'audit', 'access', 'core', 'metadata'],
   ],
   follow: ['check', 'logical', 'physical', 'source'],
   library: ['.', 'broker'],
   masks: ['reference', 'suggest', 'check', '.', 'rows', 'schema', 'plan', 'core', 'values'],
-  merge: ['.', 'shards', 'rowless', 'verify', 'rows', 'schema', 'derived', 'scope', 'diff', 'core', 'testing'],
+  merge: [
+    '.',
+    'shards',
+    'rowless',
+    'verify',
+    'rows',
+    'repair',
+    'schema',
+    'derived',
+    'scope',
+    'diff',
+    'core',
+    'testing',
+  ],
   'object-store': ['open-object-store.ts', 'encryption', 'overlay', '.'],
   orchestration: ['.', 'upload', 'admin', 'upgrade', 'storage', 'quorum', 'host'],
   pageserver: [

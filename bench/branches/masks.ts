@@ -16,7 +16,7 @@ import { withPeakUsage } from './peak-usage.ts';
 export const ROWS_PER_GB = 10_000_000;
 const CHANGED_ROW_COUNT = 1000;
 /**
- * The fraction of rows that the large refresh changes. At 1 GB, that is 600,000 rows, above a merge's limit of 500,000.
+ * The fraction of rows that the large refresh changes. At 1 GB, that is 600,000 rows.
  */
 const MANY_ROWS_PART = 0.06;
 const ROUNDS = 3;

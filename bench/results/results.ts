@@ -316,6 +316,18 @@ export const RESULTS = {
       'Fast-forward, 20,000; 2 million rows': ['3.3; 4.9 s'],
     },
   },
+  history: {
+    commands: [`${BUILT} ${BENCH} history,revert`],
+    release: '0.18.0',
+    columns: RESULT,
+    rows: {
+      'Of a million commits: the newest 50; the largest': ['42 ms; 3.7 s'],
+      'Ten versions of a row; a key that never existed': ['4.1; 15 s'],
+      Bisect: ['5.4 s'],
+      'Revert of 1,000 rows among 1; 10 million': ['1.2; 1.1 s'],
+      'Revert of 500,000; 5 million rows': ['32; 351 s, or 4.5; 4.0 × the statement on Strata. 375 MB for both'],
+    },
+  },
   coldScan: {
     commands: [`${QUICK} cold-scan`],
     columns: ['Measurement', 'Postgres, OS cache', 'Strata', 'Ratio'],
@@ -339,6 +351,7 @@ export const RESULTS = {
     rows: {
       '`bin/strata backup`, 836 MB': ['76 MB in 10 s; later backups 1 s'],
       '`--only masks-large-refresh`, 120,000 of 2 million rows': ['32 s on a busy machine'],
+      '`--only dev-switch`': ['410 ms; 1.14 × `branches list`'],
       'First `npm start`': ['About 5 s'],
       '`bin/strata safekeepers add`': ['Commits pause for 2 s'],
       'API request, metadata in Postgres': ['About 3 × the time with SQLite'],

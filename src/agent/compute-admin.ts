@@ -8,6 +8,7 @@ import type {
 } from '../api/agent.ts';
 import type { CatalogChange, CatalogSpec, ClusterCatalog, DescribedTable } from '../api/control.ts';
 import type { SummarizeCopy } from '../api/follow/follower.ts';
+import type { ConditionResult, RowLookup, RowResult } from '../api/history/past-queries.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import type { Extension } from '../api/settings/extensions.ts';
 import type { PreloadLibrary } from '../api/settings/preload-libraries.ts';
@@ -34,6 +35,8 @@ import { readInventory } from './cluster-inventory.ts';
 import type { LocalComputes } from './computes.ts';
 import { readSchema } from './database-schema.ts';
 import { readTables } from './database-tables.ts';
+import { findRow } from './history/find-row.ts';
+import { testCondition } from './history/test-condition.ts';
 import { applyGrants } from './imported-grants.ts';
 import { finishRecording, startRecording } from './recording/recording.ts';
 import { rehearseScript, runScript } from './scripts/run-script.ts';
@@ -113,6 +116,14 @@ export class LocalComputeAdmin implements ComputeAdmin {
 
   tables(endpointId: string, database: string): Promise<readonly DescribedTable[]> {
     return readTables(this.#computes.requireWriter(endpointId), database);
+  }
+
+  async findRow(endpointId: string, lookup: RowLookup, signal: AbortSignal): Promise<RowResult> {
+    return findRow(this.#computes.requireWriter(endpointId).adminAddress, lookup, signal);
+  }
+
+  async testCondition(id: string, database: string, sql: string, signal: AbortSignal): Promise<ConditionResult> {
+    return testCondition(this.#computes.requireWriter(id).adminAddress, database, sql, signal);
   }
 
   async applyGrants(endpointId: string, database: string, grants: readonly ImportedGrant[]): Promise<boolean[]> {

@@ -30,10 +30,13 @@ type MergedComputes = Pick<LocalComputes, 'start' | 'suspend' | 'require' | 'req
 export class LocalComputeMerger implements ComputeMerger {
   readonly #computes: MergedComputes;
   readonly #workers: MergeWorkers;
+  /** Where a large merge keeps its temporary file. The system's temporary directory can be in memory. */
+  readonly #spoolDirectory: string;
 
-  constructor(computes: MergedComputes, workers: MergeWorkers) {
+  constructor(computes: MergedComputes, workers: MergeWorkers, spoolDirectory: string) {
     this.#computes = computes;
     this.#workers = workers;
+    this.#spoolDirectory = spoolDirectory;
   }
 
   async compareRows(
@@ -87,7 +90,9 @@ export class LocalComputeMerger implements ComputeMerger {
     };
     const onSession = (pid: number): void => void progress.pids.push(pid);
     try {
-      const merged = this.#workers.use((worker) => worker.mergeRows(ours, all, { ...end, willCommit }, onSession));
+      const merged = this.#workers.use((worker) =>
+        worker.mergeRows(ours, all, { ...end, willCommit }, onSession, this.#spoolDirectory),
+      );
       const stop = () =>
         isCommitting || withAdminSession(ours.address, 'template1', (admin) => interruptMerge(admin, progress));
       return await interruptible(signal, merged, stop);

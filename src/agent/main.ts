@@ -75,7 +75,7 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
     computeAdmin: new LocalComputeAdmin(computes, installations, environment, directory.runDir),
     computeFiles,
     computeShards: new LocalComputeShards(computes),
-    merger: new LocalComputeMerger(computes, workers),
+    merger: new LocalComputeMerger(computes, workers, computesDir),
     masker,
     logicalFollower,
     installations: { runnable: () => installations.runnable(), of: (...build) => installations.of(...build) },

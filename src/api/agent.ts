@@ -18,6 +18,7 @@ import type {
   SqlAnswerer,
   StartedCompute,
 } from './control.ts';
+import type { PastQueries } from './history/past-queries.ts';
 import type { ComputeMasker } from './masker/masker.ts';
 import type { ImportedGrant } from './v2/imports.ts';
 import type { PgSettings, TunedSetting } from './settings/endpoint-settings.ts';
@@ -154,7 +155,7 @@ export interface ComputeFiles {
 }
 
 /** SQL administration of one running compute, and what each Postgres version supports. */
-export interface ComputeAdmin extends ScriptRunner {
+export interface ComputeAdmin extends ScriptRunner, PastQueries {
   /** Applies the catalog changes in a running compute, and returns the resulting roles and databases. */
   applyCatalog(endpointId: string, catalog: CatalogSpec): Promise<ClusterCatalog>;
   /**

@@ -13,6 +13,7 @@ import type { StoreAccess } from '../base/store-access.ts';
 import type { StorageRoute } from './cluster/attachments.ts';
 import type { Follower, FollowMethod } from './follow/follower.ts';
 import type { SourceState } from './follow/source-state.ts';
+import type { CommitReader } from './history/commits.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { PgSettings } from './settings/endpoint-settings.ts';
 import type { RebuildCorruption } from './files/rebuilt-wal.ts';
@@ -119,6 +120,8 @@ export interface Storage {
   readonly upgrades?: TimelineUpgrades | undefined;
   /** Follows a source by physical replication, which needs no compute. */
   readonly physicalFollower: Follower;
+  /** Lists and finds commits. Needs cluster version 18. */
+  readonly commits: CommitReader;
   /** Lists the timelines on all storage services. Never rejects, and does not wait long for any service. */
   listTimelines(): Promise<StoredTimelines>;
   /**
@@ -385,7 +388,7 @@ export interface ComputeSpec {
   /**
    * The replication method by which this branch's data may have been followed. Present at the first start of each
    * branch in a project that has followed a source by this method, and at the first start of a followed branch after
-   * `unfollow`. Never present for the followed branch's own primary. If the Postgres cluster is still set up for
+   * `follow stop`. Never present for the followed branch's own primary. If the Postgres cluster is still set up for
    * following, the compute must turn it into an ordinary cluster before any client connects. Otherwise, it must do
    * nothing.
    */

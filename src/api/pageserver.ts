@@ -5,6 +5,7 @@
  * Every call may reject with `unavailable` or `timeout`, and with `not-found` if the timeline does not exist. All calls
  * are safe to retry.
  */
+import { randomUUID } from 'node:crypto';
 import { RpcClient } from '../base/net/rpc.ts';
 import type { Token } from '../base/trust/credentials.ts';
 import type { Lsn } from '../postgres/lsn.ts';
@@ -12,6 +13,7 @@ import type { RelationForkKey } from '../postgres/relation.ts';
 import { type Basebackup, type BasebackupHeader, decodeBasebackup } from './basebackup.ts';
 import { decodeStartBasebackup, type StartBasebackup } from './basebackup.ts';
 import type { BaseChoice, BaseRequest } from './bases.ts';
+import type { Commit, CommitList, CommitReader, HistoryRange, Removal, WriteCount } from './history/commits.ts';
 import type { SafekeeperAddress, TimelineIdentity } from './safekeeper.ts';
 
 export interface CreateTimelineRequest {
@@ -335,6 +337,13 @@ type Caller = Pick<RpcClient, 'call' | 'close'>;
 export class PageserverClient {
   readonly #rpc: Caller;
 
+  readonly commits: CommitReader = {
+    listCommits: async (request, signal) => (await this.#search('listCommits', request, signal)) as CommitList,
+    countWrites: async (request, signal) => (await this.#search('countWrites', request, signal)) as WriteCount[],
+    findCommit: async (search, signal) => (await this.#search('findCommit', search, signal)) as Commit | undefined,
+    findRemoval: async (search, signal) => (await this.#search('findRemoval', search, signal)) as Removal | undefined,
+  };
+
   constructor(options: PageserverClientOptions | Caller) {
     this.#rpc = 'call' in options ? options : new RpcClient({ ...options, role: 'pageserver' });
   }
@@ -648,5 +657,17 @@ export class PageserverClient {
 
   async close(): Promise<void> {
     await this.#rpc.close();
+  }
+
+  /** An aborted call leaves the shared connection open, so the pageserver must be told to stop its search. */
+  async #search(method: string, request: HistoryRange, signal: AbortSignal | undefined): Promise<unknown> {
+    const search = { timelineId: request.timelineId, searchId: randomUUID() };
+    try {
+      const options = { timeoutMs: CHANGES_TIMEOUT_MS, signal };
+      return (await this.#rpc.call(method, { ...request, ...search }, options)).result ?? undefined;
+    } catch (error) {
+      this.#rpc.call('stopSearch', search).catch(() => {});
+      throw error;
+    }
   }
 }

@@ -301,18 +301,27 @@ export interface RowMerge {
   readonly counterparts?: Readonly<Partial<Record<MergeSide, readonly Counterparts[] | undefined>>> | undefined;
   /** True if an earlier merge may already have applied some of the changes that were made since the merge base. */
   readonly hasPartlyCome?: boolean;
-  /** The maximum number of changed rows to merge. Defaults to 500,000. */
-  readonly changesMax?: number;
+  /** Set for a revert. It is part of each conflict's ID, so that a resolution does not apply to other commits. */
+  readonly revertName?: string;
+  /** The commits that have already reverted some of these changes, in the listed tables or else in all. */
+  readonly earlierReverts?: readonly { readonly id: string; readonly tableOids?: readonly number[] | undefined }[];
+  /** The maximum number of new rows in tables that are renumbered. Defaults to 500,000. */
+  readonly newIdsMax?: number;
   /**
    * True if the merge base may be too old. The sign of this is that both branches contain identical changes made after
    * the merge base, which no recorded merge in `earlier` explains.
    */
   readonly isBaseUnsure?: boolean;
   /**
-   * True if this merge undoes an earlier merge. The source is then the target's state before the earlier merge, and the
-   * merge base is the target's state after it.
+   * True if this merge undoes an earlier merge, or reverts commits. The source is then the target's state before them,
+   * and the merge base is the target's state after them.
    */
   readonly isUndo?: boolean;
+  /**
+   * For a preview without conflicts, receives a psql script that makes the same change on another server, in pieces
+   * (merge/repair/repair-script.ts).
+   */
+  readonly writeScript?: ((text: string) => Promise<void>) | undefined;
   /**
    * True if the source is a schema-only branch, whose rows are test data. Only the schema and the tables of migration
    * tools are merged then.

@@ -28,11 +28,21 @@ export const FORMER_NAMES: readonly FormerName[] = [
   { command: 'strata branches create', former: '--ids-apart', current: '--disjoint-sequences' },
   { command: 'strata branches merge', former: '--settle', current: '--resolve' },
   { command: 'strata branches cherry-pick', former: '--settle', current: '--resolve' },
+  { command: 'strata branches schema-diff', former: '--at', current: '--from' },
   { command: 'strata doctor', former: '--mend', current: '--fix' },
+  { command: 'strata endpoints', former: 'get', current: 'show' },
+  { command: 'strata endpoints', former: 'set', current: 'update' },
   { command: 'strata projects create', former: '--history', current: '--retention' },
   { command: 'strata projects update', former: '--history', current: '--retention' },
+  { command: 'strata quotas', former: 'set', current: 'update' },
   { command: 'strata storage', former: '--collect', current: '--gc' },
 ];
+
+/** Top-level commands of earlier releases, which help hides, and the subcommands that have replaced them. */
+export const REPLACED_COMMANDS: Readonly<Record<string, string>> = {
+  'reset-password': 'roles reset-password',
+  unfollow: 'follow stop',
+};
 
 /** Adds the alternative names of the direct subcommands and the options of `command`. */
 export function addAliases(command: Command): void {

@@ -5,7 +5,8 @@
  * invalid usage. `psql`, `exec`, `dev` and `branches rehearse` return their program's exit code.
  */
 import { Command, CommanderError, Help } from 'commander';
-import { addAliases, fullName, SHORT_NAMES, withoutFormerName } from './aliases.ts';
+import { addAliases, fullName, REPLACED_COMMANDS, SHORT_NAMES, withoutFormerName } from './aliases.ts';
+import { addBranchOption, moveBranch } from './client/branch-option.ts';
 import type { CliContext } from './client/context.ts';
 import { serverCommand } from './client/server-command.ts';
 import { exitWhenReaderStops } from './client/standard-output.ts';
@@ -104,6 +105,8 @@ const COMMAND_GROUPS: Readonly<Record<string, Loaders>> = {
         .addCommand((await import('./rehearsal/rehearse.ts')).rehearseCommand(context, passedOn, exit)),
     'merge-requests': async ({ context }) =>
       (await import('./requests/merge-requests.ts')).mergeRequestsCommand(context),
+    history: async ({ context }) => (await import('./history/history.ts')).historyCommand(context),
+    revert: async ({ context }) => (await import('./branches/revert.ts')).revertCommand(context),
     masks: async ({ context }) => (await import('./masks/masks.ts')).masksCommand(context),
     snapshots: async ({ context }) => (await import('./branches/snapshots.ts')).snapshotsCommand(context),
     shards: async ({ context }) => (await import('./shards/shards.ts')).shardsCommand(context),
@@ -133,7 +136,7 @@ const COMMAND_GROUPS: Readonly<Record<string, Loaders>> = {
   'Import, export and backup': {
     import: async ({ context }) => (await import('./data/import.ts')).importCommand(context),
     follow: async ({ context, exit }) => (await import('./follow/follow.ts')).followCommand(context, exit),
-    unfollow: async ({ context }) => (await import('./follow/follow.ts')).unfollowCommand(context),
+    unfollow: async ({ context }) => (await import('./follow/follow.ts')).stopCommand(context).name('unfollow'),
     dump: async ({ context, passedOn }) => (await import('./data/dump.ts')).dumpCommand(context, passedOn),
     export: async ({ context, options: { export: tool } }) =>
       tool && (await import('./data/export.ts')).exportCommand(context, tool),
@@ -197,7 +200,7 @@ export async function runCli(commandLine: readonly string[], options: CliOptions
         2,
       );
     }
-    await program.parseAsync([...ordered], { from: 'user' });
+    await program.parseAsync([...moveBranch(program, ordered)], { from: 'user' });
     return exitCode;
   } catch (error) {
     return isJson ? reportAsJson(error, context) : report(error, context);
@@ -225,7 +228,7 @@ async function buildProgram(entries: typeof COMMANDS, given: CommandDependencies
       ((await load(given)) ?? serverCommand(name)).helpGroup(`${heading}:`),
     ),
   );
-  for (const command of commands) program.addCommand(command);
+  for (const command of commands) program.addCommand(command, { hidden: command.name() in REPLACED_COMMANDS });
   if (entries.length === COMMANDS.length) {
     const { completeCommand } = await import('./completion.ts');
     program.addCommand(completeCommand(context, passedOn), { hidden: true });
@@ -249,6 +252,7 @@ function prepare(command: Command, context: CliContext): void {
     })
     .showSuggestionAfterError()
     .showHelpAfterError(`(see "${fullName(command)} --help")`);
+  addBranchOption(command);
   addAliases(command);
   for (const child of command.commands) prepare(child, context);
 }

@@ -9,7 +9,7 @@ import {
   type RequestInput,
 } from '../api/client/api-client.ts';
 import { withRetryAfter } from '../api/client/retry-after.ts';
-import type { RouteName } from '../api/v2/routes.ts';
+import type { ResponseOf, RouteName } from '../api/v2/routes.ts';
 import type { ErrorResponse } from '../api/v2/values.ts';
 import { currentKey, forgetKey } from './session.ts';
 
@@ -86,18 +86,22 @@ async function send(
   throw new ApiError(response.status, answer.message ?? response.statusText, answer);
 }
 
+const PROGRESS_POLL_MS = 1_000;
+
 /**
  * A hook that fetches a GET route of the API, and fetches it again whenever the platform reports a change. Sends no
- * request while `input` is undefined.
+ * request while `input` is undefined. No event reports a job's progress, so it also polls while `isInProgress` is true.
  */
 export function useApi<Name extends JsonRouteName & `GET ${string}`>(
   name: Name,
   input: NoInfer<RequestInput<Name>> | undefined,
+  isInProgress?: (data: NoInfer<ResponseOf<Name>>) => boolean,
 ) {
   return useQuery({
     queryKey: ['api', name, input],
     queryFn: ({ signal }) => api.request(name, ...([{ ...input, signal }] as RequestArguments<Name, RequestOptions>)),
     enabled: input !== undefined,
+    refetchInterval: ({ state: { data } }) => (data !== undefined && isInProgress?.(data) ? PROGRESS_POLL_MS : false),
   });
 }
 

@@ -4,6 +4,7 @@
  *
  *   /PROJECT/PAGE/BRANCH[/DETAIL][?database=NAME]          a page about one branch
  *   /PROJECT/PAGE[/DETAIL]?branch=BRANCH[&database=NAME]   a page about the whole project
+ *   /PAGE                                                  a page about the platform, without a selected project
  */
 export interface Place {
   readonly projectId: string | undefined;
@@ -15,8 +16,8 @@ export interface Place {
 }
 
 const BRANCH_PAGES = new Set([
-  ...['branches', 'sql', 'tables', 'databases', 'activity', 'monitoring'],
-  ...['compare', 'merge', 'undo', 'shards', 'masks'],
+  ...['branches', 'sql', 'tables', 'history', 'databases', 'activity', 'monitoring'],
+  ...['compare', 'merge', 'undo', 'shards', 'masks', 'rules'],
 ]);
 
 export function isBranchPage(page: string | undefined): boolean {

@@ -454,7 +454,7 @@ export class Control implements WakeService {
     throw new StrataError(
       'conflict',
       `the password of role ${name} on branch ${branchId} ${why}: add it to the connection string yourself, ` +
-        `or generate a new one with: strata reset-password ${branchId} --role ${name}`,
+        `or generate a new one with: strata roles reset-password ${name} --branch ${branchId}`,
     );
   }
 

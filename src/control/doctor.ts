@@ -33,7 +33,7 @@ import { type BranchRow, type EndpointRow, type OperationRow, TEMPORARY_ENDPOINT
 import { hasUnknownKind } from './metadata/kinds/branch-kinds.ts';
 import type { BranchParts } from './branches/branch-parts.ts';
 
-const PAGESERVER = 'pageserver';
+export const PAGESERVER = 'pageserver';
 const LOG_FAULTS = { missing: 'missing', damaged: 'corrupt', refused: 'not writable' } as const;
 /**
  * `strata doctor` reports an unfinished operation or a state mismatch only after this long. Starting a compute or
@@ -44,11 +44,9 @@ const SETTINGS_TIMEOUT_MS = 2_000;
 
 /** With `access`, the findings omit the stored errors that this caller may not see. */
 export async function examine(parts: BranchParts, repair: boolean, access?: Access): Promise<readonly Finding[]> {
-  const { metadata, storage, ownership } = parts.context;
-  if (ownership?.replaced !== undefined) {
-    const next = 'export the branches that you need, and then stop this platform';
-    return [{ about: 'platform', problem: ownership.replaced.message, next_step: next, is_mended: false }];
-  }
+  const { metadata, storage } = parts.context;
+  const ofOwnership = examineOwnership(parts.context);
+  if (ofOwnership.length > 0) return ofOwnership;
   const live = db
     .selectFrom('branches')
     .select('timeline_id')
@@ -148,7 +146,13 @@ async function examineBuilds(
     }));
 }
 
-function examineDisk({ disk, config }: ControlContext): readonly Finding[] {
+export function examineOwnership({ ownership }: ControlContext): readonly Finding[] {
+  if (ownership?.replaced === undefined) return [];
+  const next = 'export the branches that you need, and then stop this platform';
+  return [{ about: 'platform', problem: ownership.replaced.message, next_step: next, is_mended: false }];
+}
+
+export function examineDisk({ disk, config }: ControlContext): readonly Finding[] {
   const shortage = disk?.shortage();
   if (shortage === undefined) return [];
   if (config.hasStandbys === true) {
@@ -161,7 +165,7 @@ function examineDisk({ disk, config }: ControlContext): readonly Finding[] {
   return [{ about: shortage.path, problem, next_step: FREE_SPACE_ADVICE, is_mended: false }];
 }
 
-function examineMemory({ context, endpoints }: BranchParts): readonly Finding[] {
+export function examineMemory({ context, endpoints }: BranchParts): readonly Finding[] {
   const { rejectedCount, lastRejectedAtMs = -Infinity } = endpoints.lifecycle.wakes.status;
   if (lastRejectedAtMs < context.now() - GRACE_PERIOD_MS) return [];
   const failed = formatCount(rejectedCount, 'wake has', 'wakes have');
@@ -183,7 +187,7 @@ function examineMemoryStops({ context, endpoints }: BranchParts, memory: HostMem
   ];
 }
 
-function unresponsiveFinding(place: string, reason: string, { config }: ControlContext): Finding {
+export function unresponsiveFinding(place: string, reason: string, { config }: ControlContext): Finding {
   return {
     about: place,
     problem: `not responding, so its timelines were not checked: ${reason}`,
@@ -205,7 +209,7 @@ async function examineObjectStore(storage: Storage): Promise<readonly Finding[]>
   return [{ about: 'object store', problem: `uploads fail: ${status.failure}`, next_step: next, is_mended: false }];
 }
 
-function examinePages(about: string, timeline: StoredTimeline | undefined): readonly Finding[] {
+export function examinePages(about: string, timeline: StoredTimeline | undefined): readonly Finding[] {
   if (timeline?.places.includes(PAGESERVER) !== true) {
     const next =
       'restore the missing objects in the object store, or restore a backup; ' +
@@ -217,7 +221,7 @@ function examinePages(about: string, timeline: StoredTimeline | undefined): read
   return [{ about, problem: timeline.failure, next_step: next, is_mended: false }];
 }
 
-function examineLog(about: string, faults: readonly LogFault[], safekeeperCount: number): readonly Finding[] {
+export function examineLog(about: string, faults: readonly LogFault[], safekeeperCount: number): readonly Finding[] {
   const lostBy = faults.flatMap(({ kind, safekeeper }) => (kind === 'refused' ? [] : [safekeeper]));
   return faults.map(({ safekeeper, kind, reason }) => ({
     about,

@@ -10,7 +10,7 @@ test("a protected branch blocks its project's deletion, and stays protected afte
   const { branch } = await control.branches.create(project, { name: 'live', protected: true }, [{}]);
   const path = `/projects/${project.id}`;
   const live = `${path}/branches/${branch.id}`;
-  const words = ['live', 'protected', `PATCH ${live}`];
+  const words = ['live', 'protected', 'strata branches unprotect'];
   await api.refused(422, [...words, 'shop'], 'DELETE', path);
   await api.refused(422, words, 'DELETE', `${path}?hard_delete=true`);
 

@@ -42,7 +42,7 @@ function rowsOf({ schema_name: schema, name, key, rows, ...counts }: TableDiffer
     if (before === undefined) return `  + ${cells(after!)}`;
     if (after === undefined) return `  - ${cells(before)}`;
     const changed = Object.keys(after).filter((column) => after[column] !== before[column]);
-    const changes = changed.map((column) => `${column}: ${cell(before[column]!)} → ${cell(after[column]!)}`);
+    const changes = changed.map((column) => `${column}: ${cellText(before[column]!)} → ${cellText(after[column]!)}`);
     return `  ~ ${cells(Object.fromEntries(key.map((column) => [column, before[column]!])))}  ${changes.join(', ')}`;
   });
   return [`\n${schema}.${name}`, ...lines, ...(more > 0 ? [`  … and ${more} more`] : [])].join('\n');
@@ -50,11 +50,13 @@ function rowsOf({ schema_name: schema, name, key, rows, ...counts }: TableDiffer
 
 function cells(row: NamedCells): string {
   return Object.entries(row)
-    .map(([column, value]) => `${column}=${cell(value)}`)
+    .map(([column, value]) => `${column}=${cellText(value)}`)
     .join(' ');
 }
 
-function cell(value: string | null): string {
+export function cellText(value: string | null): string {
   if (value === null) return 'NULL';
-  return /^[\w.:+-]+$/.test(value) && value !== 'NULL' ? value : JSON.stringify(value);
+  if (/^[\w.:+-]+$/.test(value) && value !== 'NULL') return value;
+  // JSON leaves the control characters from U+007F on as they are, and terminals obey some of them.
+  return JSON.stringify(value).replace(/\p{Cc}/gu, (character) => `\\u00${character.charCodeAt(0).toString(16)}`);
 }

@@ -47,6 +47,7 @@ const NEEDS = {
   rollback_to_checkpoint: 'restore',
   get_connection_string: 'connect',
   request_merge: 'write',
+  revert_commit: 'revert',
 } as const;
 
 export class Caller {

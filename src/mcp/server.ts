@@ -9,8 +9,10 @@ import { branchTools } from './branch-tools.ts';
 import { Caller, type PlatformAccess } from './caller.ts';
 import { catalogTools } from './catalog-tools.ts';
 import { changeTools } from './change-tools.ts';
+import { historyTools } from './history-tools.ts';
 import { watchKey } from './key-watch.ts';
 import { failure, toResult } from './replies.ts';
+import { revertTools } from './revert-tools.ts';
 import { sqlTools } from './sql-tools.ts';
 import type { Tools } from './tool.ts';
 
@@ -26,7 +28,7 @@ export interface ServerOptions {
   readonly revoked?: AbortSignal;
 }
 
-const TOOLS: Tools = { ...branchTools, ...catalogTools, ...sqlTools, ...changeTools };
+const TOOLS: Tools = { ...branchTools, ...catalogTools, ...sqlTools, ...changeTools, ...historyTools, ...revertTools };
 const VERSION = packageVersion();
 
 const INSTRUCTIONS = `Strata is Postgres with instant branches. You can change only your own branches.

@@ -1362,8 +1362,8 @@ test('a merge with too many rows to renumber is rejected before any sequence adv
     ours: "INSERT INTO t (a) VALUES ('z')",
   };
   assert.equal((await merge('many', [each, each])).conflicts.length, 2);
-  const renumbering = mergeAgain('many', { rules: new Map([['t.id', 'renumber']]), changesMax: 3 });
-  await assert.rejects(renumbering, /more than 3 rows have changed in case_1.t/);
+  const renumbering = mergeAgain('many', { rules: new Map([['t.id', 'renumber']]), newIdsMax: 3 });
+  await assert.rejects(renumbering, /more than 3 rows are new in case_1.t/);
   assert.equal(await run('many_ours', 'SELECT last_value FROM pg_sequences'), '2\n2');
 });
 

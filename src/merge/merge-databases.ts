@@ -1,4 +1,5 @@
 /** Merges the source's changes into the target's databases of the same names. All databases commit atomically. */
+import { tmpdir } from 'node:os';
 import { type Client, DatabaseError } from 'pg';
 import type { MergeEnd, MergeOutcome, RowMerge, ShardResult } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
@@ -10,8 +11,9 @@ import type { ComparedCluster } from './diff/compare-databases.ts';
 import { withLockYielding, type Watch } from './lock-yielding.ts';
 import { notesOnLeftOut } from './unmerged-relations.ts';
 import { type DoneAlone, mergeRows } from './merge-rows.ts';
-import { DISK_FULL, LOCK_FAILURES } from './core/attempt.ts';
+import { DEADLOCK, DISK_FULL, LOCK_FAILURES } from './core/attempt.ts';
 import type { OpenMerge } from './core/open-merge.ts';
+import { SpoolStore } from './core/spool.ts';
 import { notesOnShardedViews, refreshViews, viewsToRefresh } from './schema/refreshed-views.ts';
 import { withDataStepAdvice } from './rowless/findings.ts';
 import { rejectUnmatchedRules } from './rows/rules.ts';
@@ -26,24 +28,37 @@ const IS_GONE =
   'drop it there if it is no longer needed';
 const IS_GONE_HERE =
   'the database was dropped in the target branch, so its contents in the source branch are not merged';
+const IS_LATER = 'the database did not exist under this name at the time of the reverted commits';
 
 export interface DatabaseMerge extends RowMerge {
   readonly base: ComparedCluster;
   readonly theirs: ComparedCluster;
 }
 
-/** Merges each database in `merges` into the target, and returns the outcomes in the same order. */
+/**
+ * Merges each database in `merges` into the target, and returns the outcomes in the same order. A large merge keeps a
+ * temporary file in `spoolDirectory`.
+ */
 export async function mergeDatabases(
   ours: ComparedCluster,
   merges: readonly DatabaseMerge[],
-  end: MergeEnd,
+  asked: MergeEnd,
+  spoolDirectory = tmpdir(),
 ): Promise<MergeOutcome[]> {
+  const end = { ...asked, spoolDirectory };
   const parts = merges.map((merge) => ({ ...merge, alone: { statements: [], notes: [] } }));
   if (end.isPreview) return tryMerge(ours, parts, end, undefined);
   const admin = await ours.open('template1');
   try {
     await endJointCommits(admin, (database) => ours.open(database), false);
-    return await withLockYielding(admin, end.maxWaitMs, (watch) => tryMerge(ours, parts, end, { watch, admin }));
+    const run = (locksTables: boolean) =>
+      withLockYielding(admin, end.maxWaitMs, (watch) => tryMerge(ours, parts, end, { watch, admin, locksTables }));
+    return await run(false).catch((error: Error) => {
+      // A revert often writes all rows of a busy table. It would then deadlock with its clients in every attempt.
+      const isDeadlock = error.cause instanceof DatabaseError && error.cause.code === DEADLOCK;
+      if (isDeadlock && merges.every(({ isUndo }) => isUndo === true)) return run(true);
+      throw error;
+    });
   } finally {
     await admin.end();
   }
@@ -57,14 +72,17 @@ interface LiveTarget {
   readonly watch: Watch;
   /** The session that polls for clients blocked by the merge. It is free for other work once the polling has ended. */
   readonly admin: Client;
+  /** True if the merge locks its tables against writes before it writes the first row. */
+  readonly locksTables: boolean;
 }
 
 async function tryMerge(
   ours: ComparedCluster,
   merges: readonly (DatabaseMerge & { readonly alone: DoneAlone })[],
-  { willCommit, shards }: MergeEnd,
+  { willCommit, shards, spoolDirectory }: MergeEnd & { readonly spoolDirectory: string },
   live: LiveTarget | undefined,
 ): Promise<MergeOutcome[]> {
+  using spools = new SpoolStore(spoolDirectory);
   const isPreview = live === undefined;
   const clients: Promise<Client>[] = [];
   const made: (() => Promise<void>)[] = [];
@@ -97,20 +115,27 @@ async function tryMerge(
       observer.catch(() => {}); // Avoid an unhandled rejection. The error is thrown when `observer` is awaited.
       const opened = await Promise.all([open(base, database), open(theirs, database), session, watched]);
       const sides = { base: opened[0], theirs: opened[1], ours: opened[2] };
-      const merging = await mergeRows(sides, { ...merge, isPreview, shards }, ours.rights, alone);
+      const asked = { ...merge, isPreview, shards, spools, locksTables: live?.locksTables === true };
+      const merging = await mergeRows(sides, asked, ours.rights, alone);
       const isAll = merge.pick === undefined && merge.withoutRows?.script === undefined;
       const notes = [...merging.outcome.notes, ...(isAll ? await notesOnLeftOut(sides.theirs) : [])];
       const { tables, conflicts } = merging.outcome;
-      const refreshed = isAll && conflicts.length === 0 ? await viewsToRefresh(sides, merge.comparison, merging) : [];
+      const hasViews = isAll || merging.emptyViews.length > 0;
+      const refreshed =
+        hasViews && conflicts.length === 0
+          ? await viewsToRefresh(sides, isAll ? merge.comparison : undefined, merging)
+          : [];
       const committed = await observer;
       const isSharded = database === shards?.database;
       const changes = { merging: sides.ours, committed, tables, refreshed: isSharded ? [] : refreshed };
       const warnings = [...(merging.outcome.warnings ?? []), ...(await readWarnings(changes))];
       void committed.end();
+      const script = conflicts.length === 0 ? await merging.script?.(refreshed, warnings) : undefined;
+      for (const text of script ?? []) await merge.writeScript!(text);
       const shown = { ...merging.outcome, notes, ...(warnings.length > 0 && { warnings }) };
       merged.push({
         ...{ ...merging, client: sides.ours, outcome: shown },
-        refresh: isAll
+        refresh: hasViews
           ? () => (isSharded ? notesOnShardedViews : refreshViews)(sides.ours, refreshed, merging)
           : undefined,
       });
@@ -203,13 +228,14 @@ interface Merged extends Partial<Omit<OpenMerge, 'outcome'>> {
  * database, which must then be merged.
  */
 function withoutSide(
-  { base, theirs, ours }: Record<'base' | 'theirs' | 'ours', ComparedCluster>,
+  { base, theirs, ours, isUndo }: Record<'base' | 'theirs' | 'ours', ComparedCluster> & Pick<RowMerge, 'isUndo'>,
   database: string,
 ): MergeOutcome | undefined {
   const nothing = { statements: [], tables: [], conflicts: [] };
   const [wasThere, isThere, isHere] = [base, theirs, ours].map(({ databases }) => databases.includes(database));
   if (isThere && isHere) return undefined;
   if (isThere) return { ...nothing, notes: [wasThere ? IS_GONE_HERE : IS_NEW], isLeftOut: true };
+  if (isUndo === true && !wasThere) return { ...nothing, notes: [IS_LATER] };
   return { ...nothing, notes: wasThere && isHere ? [IS_GONE] : [] };
 }
 

@@ -12,7 +12,14 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { Client } from 'pg';
-import { type Counterparts, fileKey, type MergedTable, type MergeEnd, type RowMerge } from '../api/row-comparison.ts';
+import {
+  type Counterparts,
+  fileKey,
+  LARGE_OBJECTS,
+  type MergedTable,
+  type MergeEnd,
+  type RowMerge,
+} from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import type { MergedSides, OpenMerge } from './core/open-merge.ts';
 import { literal, quoteName } from '../postgres/sql-text.ts';
@@ -26,20 +33,22 @@ import { MERGING, type Retry, runStatements, WAITING } from './rows/altered/run-
 import { findViolations, findViolationsInTables } from './rows/constraints.ts';
 import { counterpartsOf } from './diff/counterparts.ts';
 import { findLargeObjects, type Oids } from './diff/large-objects.ts';
-import { ChangeMerge } from './rows/merge-changes.ts';
+import { ChangeMerge, type ChangesToMerge } from './rows/merge-changes.ts';
 import { addCounts, type EditedTable, findEditedRows, mergeEditedRows } from './extension-rows.ts';
 import { notesOnLostObjects } from './rows/unlinked-large-objects.ts';
 import { mergeLargeObjects } from './rows/merge-large-objects.ts';
 import { propertyStatements } from './schema/merge-properties.ts';
 import { mergeSchema, NO_STEP } from './schema/merge-schema.ts';
+import { rejectMovedPartitions } from './rows/reverted-tables.ts';
+import { allowMissingValues } from './schema/restored-columns.ts';
 import type { SchemaStep } from './schema/schema-step.ts';
 import { commitOnAllShards, HomeShard } from './shards/home-shard.ts';
 import { mergeSequences, placeSequences, readNumbered, withRestarts } from './rows/merge-sequences.ts';
 import { DerivedData } from './derived/derived-data.ts';
 import { hasNewLabels } from './derived/changed-definitions.ts';
 import { addLabelsAndRoles, namePendingLabels } from './schema/pending-labels.ts';
-import { withColumnsBack } from './core/added-column-values.ts';
-import { checkRetyped, type RetypedColumns } from './rows/retyped-columns.ts';
+import { hasOldFile, withColumnsBack } from './core/added-column-values.ts';
+import { checkRetyped, type RetypedColumns } from './rows/altered/retyped-columns.ts';
 import { toolTableOf } from './rows/migration-tools.ts';
 import { DataSteps } from './rowless/data-steps.ts';
 import { checkScript } from './rowless/masked-literals.ts';
@@ -49,6 +58,7 @@ import { isSameSchema } from './diff/same-schema.ts';
 import { pairTables } from './diff/table-pairs.ts';
 import { readCells, readTables, type Table } from './core/tables.ts';
 import { asPlatformWith, type MergeRole, type UserPrivileges } from './core/user-privileges.ts';
+import { RepairScript, type RepairSteps } from './repair/repair-script.ts';
 import { findMergeScope, type MergeScope } from './scope/merge-scope.ts';
 import { notesOnReplaced } from './diff/replaced-objects.ts';
 import { notesOnFiredTriggers, notesOnSharedMigration } from './verify/repeated-effects.ts';
@@ -80,7 +90,7 @@ export interface DoneAlone {
   readonly notes: string[];
 }
 
-type AskedMerge = RowMerge & Pick<MergeEnd, 'isPreview' | 'shards'>;
+type AskedMerge = RowMerge & Pick<MergeEnd, 'isPreview' | 'shards'> & Pick<ChangesToMerge, 'spools' | 'locksTables'>;
 
 export function mergeRows(
   sides: MergedSides,
@@ -135,6 +145,7 @@ class Merger {
       merge.settled,
       merge.prefer,
       merge.isOneOfSeveral === true ? merge.database : undefined,
+      merge.revertName,
     );
   }
 
@@ -178,8 +189,17 @@ class Merger {
     const objects = hasRows && this.#isClean ? await this.#findLargeObjects(databaseOids) : undefined;
     const readCounterparts = await this.#counterpartsReader();
     const known = this.#step.before.length + after.length === 0 ? await readCounterparts?.() : undefined;
+    // A revert of only some tables advances sequences too, because TRUNCATE can have restarted them.
+    const hasSequences = isAll || this.#merge.isUndo === true;
     const numbered =
-      isAll && this.#isClean ? await readNumbered(sides, tablesBefore, [...this.#step.before, ...after]) : undefined;
+      hasSequences && this.#isClean
+        ? await readNumbered(
+            sides,
+            tablesBefore,
+            [...this.#step.before, ...after],
+            this.#refilled(tablesBefore, tablesAfter),
+          )
+        : undefined;
     if (numbered !== undefined)
       this.#step = { ...this.#step, before: await withRestarts(sides, numbered, this.#step.before) };
     if (this.#isClean) await home?.beforeStatements(this.#statements(after), this.#merge.shards!.homeBuckets);
@@ -191,10 +211,12 @@ class Merger {
     if (numbered !== undefined && this.#isClean && [...this.#merge.rules.values()].includes('renumber')) {
       await placeSequences(sides, numbered, this.#merge.sequenceSteps, this.#role);
     }
+    const { spools, locksTables } = this.#merge;
+    const repair = this.#merge.writeScript && new RepairScript(this.#ours, spools);
     const rows = new ChangeMerge({
       ...{ sides, merge: this.#merge, conflicts: this.#conflicts, timeZone },
       ...{ role: this.#role, newColumns: this.#step.newColumns, retyped: this.#retyped, own: this.#own },
-      conversions: this.#conversions,
+      ...{ conversions: this.#conversions, spools, repair, locksTables },
     });
     if (this.#isClean) {
       const edited = await mergeEditedRows(this.#ours, this.#editedTables, this.#role, this.#conflicts);
@@ -261,7 +283,38 @@ class Merger {
       staleRelations: this.#derived.staleRelations,
       shardChange: published && { ...published, ...this.#repeatedOnShards(after), timeZone },
       complete: () => this.#complete(sequences?.statements ?? []),
+      script:
+        repair &&
+        ((views, warnings) => {
+          const steps = { timeZone, after, sequences: sequences?.statements ?? [] };
+          return repair.finish({ ...steps, ...this.#repairSteps(rows.tables) }, views, warnings);
+        }),
     };
+  }
+
+  /**
+   * Returns the truncated or dropped tables that a repair script fills again. The logical method copies the values of
+   * sequences apart from the commits, so the states around a commit may not show that it restarted a sequence.
+   */
+  #refilled(before: readonly Table[], after: readonly Table[]): Table[] {
+    const { writeScript, pick } = this.#merge;
+    if (writeScript === undefined) return [];
+    const byOid = new Map(before.map((table) => [table.oid, table]));
+    const isPicked = (table: Table) => pick?.some((each) => isNamed(table, each.table)) !== false;
+    return after.filter((table) => isPicked(table) && !hasOldFile(byOid.get(table.oid), table));
+  }
+
+  #repairSteps(tables: readonly MergedTable[]): Pick<RepairSteps, 'before' | 'obstacle'> {
+    const { statements, repairedTables } = this.#derived;
+    const obstacles = {
+      'creates roles or enum labels': this.#alone.statements.length > 0,
+      'restores passwords': this.#step.withSecrets.size > 0,
+      'rebuilds indexes or generated columns': statements.length + repairedTables.length > 0,
+      'changes the rows of an extension': this.#editedTables.length > 0,
+      'changes large objects': tables.some(({ schema }) => schema === LARGE_OBJECTS.schema),
+    };
+    const before = [...this.#allRenames, ...this.#partitions.detached, ...this.#step.before];
+    return { before, obstacle: Object.entries(obstacles).find(([, isMet]) => isMet)?.[0] };
   }
 
   #repeatedOnShards(after: readonly string[]) {
@@ -387,21 +440,34 @@ class Merger {
       readTables(this.#theirs),
       readTables(this.#ours),
     ]);
+    if (this.#merge.isUndo === true && this.#merge.pick !== undefined)
+      rejectMovedPartitions(before, after, this.#merge.pick);
     const tables = [before, this.#merge.isUndo === true ? withColumnsBack(before, after) : after] as const;
     if (this.#isClean && !isSame) {
       this.#hasNewLabels = await hasNewLabels(sides);
       this.#editedTables = await findEditedRows(sides, tables, roles[0], this.#conflicts);
     }
+    if (this.#isClean && !isSame && this.#merge.isUndo === true)
+      this.#conflicts.notes.push(...(await allowMissingValues(sides, this.#role, [...tables, own])));
     // Make the base and the source read-only, so that user code cannot change the data being merged.
     await Promise.all([this.#base, this.#theirs].map((client) => client.query('SET TRANSACTION READ ONLY')));
     if (this.#isClean && !isPicked) this.#unmerged = await readUnmergedChanges(sides, this.#rights, isSame);
     if (this.#isClean) await this.#dataSteps?.examine({ base: before, theirs: after, ours: own });
-    if (this.#isClean && !isSame) {
+    const restoring = this.#restoring(before, after);
+    if (this.#isClean && (!isSame || restoring !== undefined)) {
       const assumesValues: AssumesValues = async (table, column) =>
         this.#merge.shards !== undefined ||
         (terms !== undefined && table !== undefined && hidesValues(this.#base, terms, table, column));
       this.#step = await mergeSchema(
-        { ...sides, rights: this.#rights, role: this.#role, baseTables: tables[0], tables: tables[1], assumesValues },
+        {
+          ...sides,
+          rights: this.#rights,
+          role: this.#role,
+          baseTables: tables[0],
+          tables: tables[1],
+          assumesValues,
+          restoring,
+        },
         this.#conflicts,
       );
     }
@@ -416,13 +482,32 @@ class Merger {
       // will lock the tables.
       if (this.#step.before.length > 0)
         for (const { changed } of pairs.flatMap(({ after }) => after.parts)) await changed?.();
-      const retyped = { ...sides, role: this.#role, comparison: options, isTargetOfBase };
+      const retyped = {
+        ...sides,
+        role: this.#role,
+        comparison: options,
+        isTargetOfBase,
+        isUndo: this.#merge.isUndo === true,
+      };
       this.#own = new Map(own.map((table) => [quoteName(table.schema, table.name), table]));
       this.#retyped = await checkRetyped(retyped, pairs, this.#own, this.#conflicts);
       // Never discard a column's values in a merge without rows, because the source's rows do not replace them.
       if (this.#merge.isSchemaOnly === true) this.#retyped = { ...this.#retyped, unwritten: new Map() };
     }
     return tables;
+  }
+
+  /** Returns the wholly selected tables of a revert that were dropped or have lost a partition, if there are any. */
+  #restoring(before: readonly Table[], after: readonly Table[]): Table[] | undefined {
+    const { isUndo, pick } = this.#merge;
+    if (isUndo !== true || pick === undefined) return undefined;
+    const namesIn = (table: Table) => [table, ...table.parts].map(({ schema, name }) => quoteName(schema, name));
+    const left = new Set(before.flatMap(namesIn));
+    const whole = pick.filter(({ keys, where }) => (keys ?? where) === undefined);
+    const tables = after.filter(
+      (table) => whole.some((each) => isNamed(table, each.table)) && namesIn(table).some((name) => !left.has(name)),
+    );
+    return tables.length === 0 ? undefined : tables;
   }
 
   /**
@@ -459,7 +544,7 @@ class Merger {
   async #mergeLargeObjects(rows: ChangeMerge, oids: Oids): Promise<void> {
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
     this.#conflicts.notes.push(...(await notesOnLostObjects(sides, oids, rows.written, this.#role)));
-    const merge = () => mergeLargeObjects(sides, oids, this.#conflicts, (changes) => rows.count(changes));
+    const merge = () => mergeLargeObjects(sides, oids, this.#conflicts);
     const counts = await asPlatformWith(this.#rights, Object.values(sides), merge);
     if (counts.inserted + counts.updated + counts.deleted > 0) rows.tables.push(counts);
   }

@@ -36,6 +36,8 @@ interface Part {
   readonly id: number;
   readonly name: string;
   readonly hasData: boolean;
+  /** False for a part that is inherited, and so is dropped only with that of the parent table. */
+  readonly isLocal: boolean;
 }
 
 interface NamedObject {
@@ -58,18 +60,18 @@ const RELATIONS = `SELECT c.oid, nspname AS schema, relname AS name, type AS kin
       WHERE classid = c.tableoid AND objid = c.oid AND refclassid = classid AND refobjid <> objid
         AND deptype IN ('a', 'i')) AS "parentOid",
     (SELECT COALESCE(json_agg(part), '[]') FROM (
-      SELECT 'column', attnum::int8, quote_ident(attname), attgenerated = '' FROM pg_attribute
-        WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attislocal AND relkind IN ('r', 'p')
-      UNION ALL SELECT 'constraint', oid::int8, quote_ident(conname), false FROM pg_constraint
-        WHERE conrelid = c.oid AND conislocal AND contype NOT IN ('n', 't')
-      UNION ALL SELECT 'index', i.oid::int8, quote_ident(i.relname), false
+      SELECT 'column', attnum::int8, quote_ident(attname), attgenerated = '', attislocal FROM pg_attribute
+        WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND relkind IN ('r', 'p')
+      UNION ALL SELECT 'constraint', oid::int8, quote_ident(conname), false, conislocal FROM pg_constraint
+        WHERE conrelid = c.oid AND contype NOT IN ('n', 't')
+      UNION ALL SELECT 'index', i.oid::int8, quote_ident(i.relname), false, NOT i.relispartition
         FROM pg_index JOIN pg_class i ON i.oid = indexrelid
-        WHERE indrelid = c.oid AND NOT i.relispartition
+        WHERE indrelid = c.oid
           AND NOT EXISTS (SELECT FROM pg_constraint WHERE conrelid = c.oid AND conindid = i.oid AND contype <> 'f')
-      UNION ALL SELECT 'trigger', oid::int8, quote_ident(tgname), false FROM pg_trigger
-        WHERE tgrelid = c.oid AND NOT tgisinternal AND tgparentid = 0
-      UNION ALL SELECT 'policy', oid::int8, quote_ident(polname), false FROM pg_policy WHERE polrelid = c.oid
-    ) AS part (kind, id, name, "hasData")) AS parts
+      UNION ALL SELECT 'trigger', oid::int8, quote_ident(tgname), false, tgparentid = 0 FROM pg_trigger
+        WHERE tgrelid = c.oid AND NOT tgisinternal
+      UNION ALL SELECT 'policy', oid::int8, quote_ident(polname), false, true FROM pg_policy WHERE polrelid = c.oid
+    ) AS part (kind, id, name, "hasData", "isLocal")) AS parts
   FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace, pg_identify_object(c.tableoid, c.oid, 0)
   WHERE c.oid = ANY ($1) AND relkind IN ('r', 'p', 'f', 'v', 'm', 'S')
     AND NOT (nspname = 'strata_shards' AND nspowner = 10) ORDER BY identity`;
@@ -159,7 +161,7 @@ async function alteredRelations(
 function droppedParts(before: readonly Part[], after: readonly Part[]): Part[] {
   const isRetained = ({ kind, id, name, hasData }: Part): boolean =>
     after.some((part) => part.kind === kind && (part.id === id || (part.name === name && !hasData)));
-  return before.filter((part) => !isRetained(part));
+  return before.filter((part) => part.isLocal && !isRetained(part));
 }
 
 async function droppedObjects({ merging, committed }: WarningSources, locks: readonly Lock[]): Promise<MergeWarning[]> {

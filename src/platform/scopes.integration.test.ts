@@ -91,7 +91,7 @@ test('each pageserver method accepts only the permitted token scopes', async () 
        receiveBackup importBackup discardBackup
        listTimelines resolveLsn lsnForTimestamp timestampOfLsn lastCommitLsn getPages setRetention
        collectGarbage changes changedRows commonLsn openSince storageSizes objectStoreStatus repairLayer
-       restoreObjects flush`,
+       restoreObjects flush listCommits countWrites findCommit findRemoval stopSearch`,
       CONTROL,
     ),
   };

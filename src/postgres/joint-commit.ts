@@ -17,10 +17,10 @@ import { literal } from './sql-text.ts';
 const nameOf = (xid: string, number: number): string => `strata: as ${xid} ends, ${number}`;
 /**
  * Selects the prepared transactions of cross-database commits. It checks their owner as well as their name, because a
- * user could prepare a transaction with a matching name.
+ * user could prepare a transaction with a matching name. If `$1` is true, selects all prepared transactions.
  */
 const PREPARED = `SELECT gid AS name, database, substring(gid FROM '^strata: as (\\d+) ends, ') AS xid
-  FROM pg_catalog.pg_prepared_xacts WHERE gid ~ '^strata: as \\d+ ends, ' AND owner = current_user`;
+  FROM pg_catalog.pg_prepared_xacts WHERE $1 OR gid ~ '^strata: as \\d+ ends, ' AND owner = current_user`;
 /** SQLSTATE undefined_object: the prepared transaction has already ended. */
 const IS_ENDED = '42704';
 const NOT_DECIDED =
@@ -90,14 +90,14 @@ function refusal(error: unknown): unknown {
  * Commits or rolls back the prepared transactions that an interrupted cross-database commit left behind. The name of
  * each contains the xid of the transaction that decides its outcome. It is committed if that transaction has committed,
  * and is rolled back otherwise. Throws `unavailable` if a deciding transaction is still in progress. If `isUndone` is
- * true, all are rolled back unconditionally.
+ * true, all prepared transactions are rolled back, including users', whose locks would block a read of this state.
  */
 export async function endJointCommits(
   client: Client,
   open: (database: string) => Promise<Client>,
   isUndone: boolean,
 ): Promise<void> {
-  const { rows } = await client.query<{ name: string; database: string; xid: string }>(PREPARED);
+  const { rows } = await client.query<{ name: string; database: string; xid: string }>(PREPARED, [isUndone]);
   for (const { name, database, xid } of rows) {
     const verb = !isUndone && (await isCommitted(client, xid)) ? 'COMMIT' : 'ROLLBACK';
     const there = await open(database);

@@ -83,6 +83,12 @@ interface FakeTimeline {
 }
 
 export class FakeStorage implements Storage {
+  readonly commits: Storage['commits'] = {
+    listCommits: async () => ({ commits: [], incomplete: [], isUnknown: false }),
+    countWrites: async () => [],
+    findCommit: async () => undefined,
+    findRemoval: async () => undefined,
+  };
   readonly physicalFollower: Storage['physicalFollower'] = {
     run: () => Promise.reject(new Error('the fake storage follows no source')),
     cutover: () => Promise.reject(new Error('the fake storage follows no source')),
@@ -457,6 +463,14 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
   }
 
   async moveSequences(): Promise<void> {}
+
+  async findRow() {
+    return { kind: 'no-table' } as const;
+  }
+
+  async testCondition() {
+    return { isTrue: false };
+  }
 
   async applyGrants(): Promise<boolean[]> {
     return [];

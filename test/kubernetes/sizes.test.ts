@@ -36,9 +36,9 @@ describe("an endpoint's size sets the memory limits of its pod", () => {
     await client.end();
   });
 
-  test('endpoints get shows the size in force while no node has room for the requested one', async () => {
+  test('endpoints show prints the size in force while no node has room for the requested one', async () => {
     const shows = (pattern: RegExp) =>
-      eventually(`endpoints get shows ${pattern}`, async () => (assert.match(await endpoints('get'), pattern), true));
+      eventually(`the output has ${pattern}`, async () => (assert.match(await endpoints('get'), pattern), true));
     await resize('0.25', '1152Mi');
     await endpoints('set', '--cu', '64');
     await shows(/^size +64 CU\nsize in force +0.25 CU\nnot enforced +its pod keeps the limits 250m CPU and 1152Mi/m);

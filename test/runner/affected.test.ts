@@ -32,6 +32,12 @@ test('a change to several source areas selects the tests of each', () => {
   assert.deepEqual(ofBoth, [...new Set([...ofConsole, ...ofStorage])].sort());
 });
 
+test('an exclusive row replaces the rows of the enclosing directory only for its own paths', () => {
+  const ofHistory = addedBy('src/control/commits/bisect.ts');
+  assert(ofHistory.includes(endToEnd('merge/revert')) && !ofHistory.includes(endToEnd('pool/pool-wake')));
+  assert(addedBy('src/control/commits/bisect.ts', 'src/control/control.ts').includes(endToEnd('pool/pool-wake')));
+});
+
 test('a change to the cluster or to consensus selects the failover test', () => {
   for (const area of ['cluster', 'consensus', 'proposer', 'safekeeper']) {
     assert(addedBy(`src/${area}/file.ts`).includes(endToEnd('cluster/standby')), area);

@@ -20,7 +20,8 @@ const IMPORT = /(?:\bfrom |\bimport ?\(?)'(\.[^']+)'/g;
  */
 export function affectedBy(paths: readonly string[], files: readonly string[], table = ROWS): Affected {
   const sources = paths.filter((path) => !isTestFile(path));
-  const rows = table.filter((row) => sources.some((path) => matches(path, row.paths)));
+  const applying = new Set(sources.flatMap((path) => rowsOf(path, table)));
+  const rows = table.filter((row) => applying.has(row));
   const unlisted = sources.filter((path) => !rows.some((row) => matches(path, row.paths)));
   const users = withImporters(paths);
   const isSelected = (file: string): boolean =>
@@ -50,6 +51,12 @@ export function tableViolations(files: readonly string[], table = ROWS): string[
     ...unselected.map((file) => `${file}: no row of test/runner/areas.ts selects this test file`),
     ...stale.map((prefix) => `test/runner/areas.ts: no file matches ${prefix}`),
   ];
+}
+
+function rowsOf(path: string, table: readonly Row[]): Row[] {
+  const rows = table.filter((row) => matches(path, row.paths));
+  const exclusive = rows.filter((row) => row.isExclusive);
+  return exclusive.length > 0 ? exclusive : rows;
 }
 
 function matches(path: string, prefixes: readonly string[]): boolean {

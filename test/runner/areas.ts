@@ -1,7 +1,7 @@
 /**
  * The test selection table: for each changed path, the tests to run in addition to those of `npm test`. The table is
  * needed because end-to-end tests start the whole package, so their imports do not show what they depend on. All
- * entries are path prefixes. Every row that matches a changed path applies.
+ * entries are path prefixes. Every row that matches a changed path applies, unless one is exclusive.
  *
  * A path without a row selects every test. That is intended for what all areas depend on: `src/base/`, `src/postgres/`,
  * `src/api/`, the test harness, the runner and the dependencies. `npm run boundaries` checks this table (affected.ts).
@@ -17,6 +17,8 @@ export interface Row {
    * version.
    */
   readonly onEveryMajor?: readonly string[];
+  /** Only one feature runs the code at these paths, so the rows of the enclosing directories do not apply to them. */
+  readonly isExclusive?: boolean;
 }
 
 export const OTHER_MAJORS = PG_VERSIONS.filter((major) => major !== DEFAULT_PG_VERSION);
@@ -54,10 +56,17 @@ const PROXY = 'clients listener main proxy relayed-login http/ native/ pool/ rem
   .split(' ')
   .map((name) => `src/proxy/${name}`);
 /** The parts of the CLI that more than one command can load. */
-const CLI = 'admin/ aliases.ts branches/ client/ completion data/ dev/dev.ts follow/ leases/ main masks/ option-order'
-  .concat(' program projects/ recovery/ rehearsal/ requests/ run-program shards/ shell/ users/ windows-programs')
+const CLI = 'admin/ aliases.ts branches/ client/ completion data/ dev/dev.ts follow/ leases/ main masks/'
+  .concat(' option-order program projects/ recovery/ rehearsal/ requests/ run-program shards/ shell/ users/')
+  .concat(' windows-programs')
   .split(' ')
   .map((name) => `src/cli/${name}`);
+/** The tests that read the commit history or revert a commit. */
+const HISTORY = [
+  'src/cli/',
+  ...endToEnd('branches/history', 'branches/recipes', 'branches/rules/', 'merge/revert', 'platform/console-history'),
+  ...endToEnd('follow/history', 'follow/repair-script', 'agents/protocol', 'cluster/tools'),
+];
 const OWNER_AND_POOL = endToEnd('compute/owner', 'pool/pool');
 
 export const ROWS: readonly Row[] = [
@@ -119,6 +128,7 @@ export const ROWS: readonly Row[] = [
       ...endToEnd('merge/', 'library/', 'branches/schema', 'branches/upgrade', 'branches/snapshots', 'data/backup'),
       ...endToEnd('compute/extensions', 'compute/installed-extensions', 'compute/host-resources', 'cluster/tools'),
       ...endToEnd('shards/history', 'shards/merges', 'shards/branch-features', 'masks/data-steps'),
+      ...endToEnd('follow/repair-script', 'branches/recipes'),
     ],
   },
   // Creating schema-only branches and importing databases also use src/merge/core/, so a change there selects their
@@ -155,6 +165,20 @@ export const ROWS: readonly Row[] = [
       ...endToEnd('connect/', 'pool/', 'shards/', 'cluster/', 'compute/', 'branches/'),
       ...endToEnd('platform/stop', 'platform/metrics', 'platform/sql-catalog-changes', 'platform/request-ids'),
     ],
+  },
+  {
+    paths: [
+      ...['src/control/commits/', 'src/agent/history/', 'src/cli/history/'],
+      ...['src/control/merge/reverts.ts', 'src/control/merge/routes/revert-routes.ts', 'src/cli/branches/revert.ts'],
+    ],
+    tests: HISTORY,
+    isExclusive: true,
+  },
+  {
+    paths: ['src/pageserver/serve/history/'],
+    tests: HISTORY,
+    onEveryMajor: endToEnd('branches/history'),
+    isExclusive: true,
   },
   { paths: ['src/proxy/pool/'], tests: [], onEveryMajor: OWNER_AND_POOL },
   {

@@ -114,7 +114,7 @@ describe(`Strata runs under systemd on Debian 12 (${architecture})`, { timeout: 
   });
 
   test('a compute with a size limit starts in its own cgroup', async () => {
-    const endpoint = JSON.parse(await strata('endpoints set main --cu 0.25 --output json'));
+    const endpoint = JSON.parse(await strata('endpoints update main --cu 0.25 --output json'));
     assert.equal(endpoint.size_refusal, undefined);
     await strata('endpoints suspend main');
     const group = `/sys/fs/cgroup/system.slice/strata.service/compute-${endpoint.id}`;
@@ -147,7 +147,7 @@ describe(`Strata runs under systemd on Debian 12 (${architecture})`, { timeout: 
   });
 
   test('an autoscaling compute grows when it needs memory, and shrinking ends no session', async () => {
-    const resize = (size: string) => `\\! ${asServiceUser(`bin/strata endpoints set main --cu ${size}`)} >/dev/null`;
+    const resize = (size: string) => `\\! ${asServiceUser(`bin/strata endpoints update main --cu ${size}`)} >/dev/null`;
     const kept = `(SELECT ${text(550_000)} a, ${text(550_000)} b OFFSET 0) t`;
     const cursor = `BEGIN; DECLARE c CURSOR FOR
       SELECT octet_length(a) + octet_length(b), generate_series(1, 2) FROM ${kept}`;
@@ -158,7 +158,7 @@ describe(`Strata runs under systemd on Debian 12 (${architecture})`, { timeout: 
     assert.equal(output, `1100000000|1\n${2 * GIGABYTE}\n1100000000|2`);
     assert.match(await strata('logs main'), /size 0\.5 CU: its processes waited for memory \d+% of the time/);
     await guest.run(waitUntil(`grep -qx ${GIGABYTE} ${GROUPS}/memory.max`));
-    await strata('endpoints set main --cu none');
+    await strata('endpoints update main --cu none');
   });
 
   test('every acknowledged commit survives a power cut under writes', async () => {

@@ -64,7 +64,13 @@ export const mergeService = {
       database,
     ),
 
-  mergeRows: (ours: SentCluster, merges: readonly SentMerge[], end: MergeEnd, onSession: OnSession) =>
+  mergeRows: (
+    ours: SentCluster,
+    merges: readonly SentMerge[],
+    end: MergeEnd,
+    onSession: OnSession,
+    spoolDirectory: string,
+  ) =>
     mergeDatabases(
       clusterOf(ours, onSession),
       merges.map(({ comparison, base, theirs, ...merge }) => ({
@@ -74,6 +80,7 @@ export const mergeService = {
         theirs: clusterOf(theirs),
       })),
       end,
+      spoolDirectory,
     ),
 };
 

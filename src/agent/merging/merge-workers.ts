@@ -19,7 +19,8 @@ export function mergeWorkers(cpus: SharedCpu | undefined, log: Logger): MergeWor
   return new WorkerPool({
     name: 'merge worker',
     script: join(import.meta.dirname, 'merge-worker.ts'),
-    nodeFlags: ['--disable-warning=ExperimentalWarning'],
+    // By default, V8 lets garbage grow to several times the rows that a merge holds.
+    nodeFlags: ['--disable-warning=ExperimentalWarning', '--heap-growing-percent=50'],
     env: withoutPgVariables(process.env),
     workersMax: WORKERS_MAX,
     idleMs: IDLE_MS,

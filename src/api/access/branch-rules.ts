@@ -15,15 +15,24 @@ export const TRAITS = {
   masked: ['only refreshes write a masked branch', 'create a child branch, and use that instead'],
   followed: [
     'only its source writes a followed branch',
-    'use a child branch, or end following with "strata follow cutover" or "strata unfollow"',
+    'use a child branch, or end following with "strata follow cutover" or "strata follow stop"',
   ],
   physical: ["it receives its source's WAL, so no Postgres can run on it", 'create a child branch, and use that'],
   sharded: ['it is sharded', 'import a dump of it into a branch without shards, and use that'],
   was_sharded: ['its history has shards', 'import a dump of it into a branch without shards, and use that'],
   default: ['it is the default branch', 'set another branch as default first'],
-  protected: ['it is protected', 'remove its protection first'],
-  expiring: ['it expires, which default and protected branches cannot', 'remove its expiration (expires_at) first'],
+  protected: ['it is protected', 'remove its protection first, with "strata branches unprotect"'],
+  expiring: [
+    'it expires, which default and protected branches cannot',
+    'remove its expiration (expires_at) first, with "strata branches set-expiration --never"',
+  ],
 } as const;
+
+/** Replaces the entry `protected` for a restricted branch, which cannot lose only its protection. */
+const RESTRICTED = [
+  'it is restricted and protected',
+  'remove both first, with "strata branches unrestrict --unprotect"',
+] as const;
 
 export type Trait = keyof typeof TRAITS;
 
@@ -67,6 +76,7 @@ export const RULES = {
   restore: rule('restore', WRITABLE),
   compare: rule('compare the schema or rows of', ALL),
   list_pages: rule('list the changed pages of', UNSHARDED, { sharded: 'compare its rows with "strata branches diff"' }),
+  read_history: rule('read the history of', UNSHARDED, { sharded: 'compare two times with "strata branches diff"' }),
   mask: rule('mask', UNSHARDED),
   rehearse: rule('record a rehearsal on', [...PLAIN, 'was_sharded']),
 
@@ -81,6 +91,13 @@ export const RULES = {
   cherry_pick: rule('cherry-pick into', PLAIN, { sharded: 'copy the rows with SQL instead' }),
   fast_forward: rule('fast-forward', PLAIN, { sharded: 'restore it from the other branch instead' }),
   undo_merge: rule('undo a merge into', PLAIN, { sharded: 'revert its statements with SQL, or restore it to a time' }),
+  revert: rule('revert commits of', PLAIN, {
+    followed: 'write a repair script with "strata revert --script", and run it on the source',
+    sharded: 'correct the rows with SQL, or restore it to a time',
+  }),
+  preview_revert: rule('preview a revert or write a repair script for', [...PLAIN, 'followed', 'physical'], {
+    sharded: 'correct the rows with SQL, or restore it to a time',
+  }),
   limit_wait: rule('limit the wait of a merge into', [...PLAIN, 'was_sharded'], { sharded: 'omit --max-wait' }),
   script_target: rule('run a script for', [...PLAIN, 'followed', 'physical'], NO_SCRIPT),
   script_source: rule('compare a script with', UNSHARDED, NO_SCRIPT),
@@ -121,10 +138,11 @@ export function refusalsFor(traits: readonly Trait[]): Refusals {
 }
 
 /** Returns the error for a refused operation. `label` names the branch, as in `branch main`. */
-export function refusal(operation: BranchOperation, trait: Trait, label: string): StrataError {
+export function refusal(operation: BranchOperation, trait: Trait, label: string, isRestricted = false): StrataError {
   const { verb, next, shardCode } = RULES[operation];
   // A newer platform can report a trait that this client does not know.
-  const [reason, usual] = TRAITS[trait] ?? [`it is ${trait}`, 'use another branch'];
+  const [reason, usual] =
+    trait === 'protected' && isRestricted ? RESTRICTED : (TRAITS[trait] ?? [`it is ${trait}`, 'use another branch']);
   const isShards = trait === 'sharded' || trait === 'was_sharded';
   const step = next[trait] ?? (isShards ? next.sharded : undefined) ?? usual;
   return new StrataError(isShards ? shardCode : 'conflict', `cannot ${verb} ${label}, because ${reason}: ${step}`);

@@ -10,3 +10,43 @@ export async function hasFollowState(client: Client): Promise<boolean> {
   );
   return rowCount === 1;
 }
+
+/** What one commit of the branch has applied. The row `position` stores it (follow/logical/branch-state.ts). */
+export interface SourceEntry {
+  /** The number of the source's commits with changed rows. Absent if unknown, as before release 0.18. */
+  readonly commitCount?: number;
+  /** The times of the first and the last of them, on the source's clock. */
+  readonly firstAtMs?: number;
+  readonly lastAtMs?: number;
+  /** The number of tables that were read from a snapshot of the source. */
+  readonly copyCount?: number;
+  /** True if it has also brought the schema to a snapshot. The commits of schema changes are not counted. */
+  readonly isSynchronization?: boolean;
+}
+
+interface StoredHistory {
+  readonly lastCommit?: { readonly endLsn: number; readonly committedAtMs: number };
+  readonly entry?: SourceEntry & { readonly position: number };
+}
+
+/**
+ * Returns what the commit has applied that changed the row `position` from `before` to `after`, or undefined if it has
+ * only advanced the position.
+ */
+export function sourceEntryOf(before: string | undefined, after: string): SourceEntry | undefined {
+  const [old, { position, lastCommit, entry }] = [readPosition(before ?? ''), readPosition(after)];
+  // A run that takes over rewrites only its ID.
+  if (before?.slice(before.indexOf(' ')) === after.slice(after.indexOf(' '))) return undefined;
+  // An earlier release copies the field `entry` along with the rest of the history.
+  if (entry?.position === position) {
+    const { position: _, ...applied } = entry;
+    return applied.commitCount === 0 && applied.copyCount === 0 && !applied.isSynchronization ? undefined : applied;
+  }
+  if (lastCommit === undefined || lastCommit.endLsn === old.lastCommit?.endLsn) return undefined;
+  return { lastAtMs: lastCommit.committedAtMs };
+}
+
+function readPosition(value: string): StoredHistory & { readonly position: number } {
+  const [, position, history = 'null'] = value.split(' ');
+  return { ...(JSON.parse(history) as StoredHistory | null), position: Number(position) };
+}

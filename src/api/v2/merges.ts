@@ -1,4 +1,4 @@
-/** API routes and schemas for merging one branch into another, and for merge requests. */
+/** API routes and schemas for merging one branch into another, for merge requests, and for reverts. */
 import type { Static } from 'typebox';
 import type { RulesDocument } from '../masks/rules-document.ts';
 import {
@@ -333,6 +333,38 @@ const approvalOptions = exactObject(
 );
 export type ApprovalOptions = Static<typeof approvalOptions>;
 
+const repairFields = {
+  commit_id: described(shortText, 'The commit to revert. Specify either this or since.'),
+  since: described(shortText, 'Revert all commits from this time on'),
+  until: described(shortText, 'The end of the time range. The default is now.'),
+  tables: described(cherryPick, 'Revert only these rows. The only schema change is that a dropped table returns.'),
+  lsn: mergeOptions.properties.lsn,
+  ...{ db_name, prefer, rules, resolve },
+};
+const revertOptions = typed<
+  Pick<MergeOptions, 'db_name' | 'prefer' | 'rules' | 'resolve' | 'lsn'> &
+    Pick<MergeOptions, 'preview' | 'rows' | 'max_wait_ms' | 'preserve_under_name'> & {
+      readonly commit_id?: string;
+      readonly since?: string;
+      readonly until?: string;
+      readonly tables?: MergeOptions['cherry_pick'];
+    }
+>(exactObject({ ...repairFields, preview: flag, rows, max_wait_ms, preserve_under_name }));
+export type RevertOptions = Static<typeof revertOptions>;
+const repairOptions = typed<Pick<RevertOptions, keyof typeof repairFields>>(exactObject(repairFields));
+
+const revertResponse = record(
+  {
+    ...mergeFields,
+    commit_ids: described(
+      list(text),
+      'The commits that the revert made, one per changed database. Revert them to undo it.',
+    ),
+  },
+  mergeDetails,
+);
+export type RevertAnswer = Static<typeof revertResponse>;
+
 export const mergeRoutes = {
   'GET /projects/:project/merges': {
     action: 'project.read',
@@ -348,6 +380,25 @@ export const mergeRoutes = {
       'If there are conflicts, the merge fails with 409 and changes nothing.',
     body: exactObject({ merge: mergeOptions }, ['merge']),
     response: mergeResponse,
+  },
+  'POST /projects/:project/branches/:branch/revert': {
+    action: 'branch.manage',
+    operation: null,
+    summary:
+      'Undo a commit or a time range and keep all later changes, or preview that. ' +
+      'If there are conflicts, the revert fails with 409 and changes nothing.',
+    body: exactObject({ revert: revertOptions }, ['revert']),
+    response: revertResponse,
+  },
+  'POST /projects/:project/branches/:branch/repair_script': {
+    action: 'branch.manage',
+    operation: 'preview_revert',
+    summary:
+      'Get a psql script that reverts a commit or a time range on the source of a followed branch. ' +
+      'Fails with 409 if there are conflicts.',
+    body: exactObject({ revert: repairOptions }, ['revert']),
+    contentType: 'application/sql',
+    response: text,
   },
   'GET /projects/:project/merge_requests': {
     action: 'project.read',

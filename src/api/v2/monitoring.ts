@@ -47,6 +47,9 @@ export type EndpointSample = Static<typeof endpointSample>;
 
 const endpointMetrics = record({ ...periodFields, samples: list(endpointSample) });
 
+const branchSample = record({ at: time, follow_lag_seconds: measured, retained_wal_bytes: measured });
+export type BranchSample = Static<typeof branchSample>;
+
 const serviceMetrics = record({
   ...periodFields,
   services: list(record({ name: text, samples: list(processSample) })),
@@ -136,6 +139,12 @@ export const monitoringRoutes = {
     query: metricsQuery,
     response: endpointMetrics,
   },
+  'GET /projects/:project/branches/:branch/metrics': {
+    action: 'branch.read',
+    summary: 'Get the lag of a followed branch, and the WAL that its source retains, for the last hour, day or week',
+    query: metricsQuery,
+    response: record({ ...periodFields, samples: list(branchSample) }),
+  },
   'GET /compute_resources': {
     action: 'platform.read',
     summary: 'Get the memory and the disk space that all computes use, their limits, and their confinement level',
@@ -173,6 +182,13 @@ export const monitoringRoutes = {
   'GET /doctor': {
     action: 'platform.read',
     summary: 'Check the metadata against storage and computes',
+    response: doctorReport,
+  },
+  'GET /doctor/blockers': {
+    action: 'project.read',
+    summary:
+      'List the findings that stop work, such as a full disk. Those about storage can be 30 seconds old. ' +
+      'A caller who may not run doctor gets only their effects.',
     response: doctorReport,
   },
   'POST /doctor': {

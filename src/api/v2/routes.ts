@@ -8,6 +8,7 @@ import { databaseRoutes } from './databases.ts';
 import { diffRoutes } from './diffs.ts';
 import { endpointRoutes } from './endpoints.ts';
 import { followRoutes } from './follow/follows.ts';
+import { commitRoutes } from './history/commits.ts';
 import { importRoutes } from './imports.ts';
 import { maskRoutes } from './masks/masks.ts';
 import { mergeRoutes } from './merges.ts';
@@ -33,6 +34,7 @@ export const ROUTES = {
   ...accountRoutes,
   ...backupRoutes,
   ...branchRoutes,
+  ...commitRoutes,
   ...consumptionRoutes,
   ...databaseRoutes,
   ...diffRoutes,

@@ -10,25 +10,31 @@ import { readableLogLine } from '../../base/log-line.ts';
 import { type CliContext, type ProjectOptions, openProject, projectCommand } from '../client/context.ts';
 import { findEndpoint } from '../client/find-endpoint.ts';
 import { quote } from '../client/entities.ts';
+import { assertOneTarget, withBranchOption } from '../client/branch-option.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { jsonLogLine } from './log-json.ts';
 import { type PlatformClient, findDataDirectory, remoteApi } from '../client/platform.ts';
 
 interface LogsOptions extends ProjectOptions {
+  readonly branch?: string;
   readonly follow?: boolean;
   readonly lines: string;
 }
 
 export function logsCommand(context: CliContext): Command {
-  return projectCommand(
-    'logs',
-    'print the log of a platform process, or the Postgres log of a branch',
-    'logs --follow main',
+  return withBranchOption(
+    projectCommand(
+      'logs',
+      'print the log of a platform process, or the Postgres log of a branch',
+      'logs --follow main',
+    ),
   )
-    .argument('[process]', 'platform, proxy, pageserver, safekeeper-1, an endpoint, or a branch', 'platform')
+    .argument('[process]', 'platform, proxy, pageserver, safekeeper-1, an endpoint, or a branch (default: platform)')
     .option('-f, --follow', 'keep printing new lines until Ctrl-C')
     .option('-n, --lines <count>', 'number of lines to print from the end of the log', '100')
-    .action(async (wanted: string, options: LogsOptions) => {
+    .action(async (argument: string | undefined, options: LogsOptions) => {
+      assertOneTarget(argument, options.branch);
+      const wanted = options.branch ?? argument ?? 'platform';
       if (!/^\d+$/.test(options.lines)) throw new CliError(`--lines must be a number, not ${quote(options.lines)}`, 2);
       const api = remoteApi(options.dataDir, context);
       if (api !== undefined) return printRemoteLog(context, api, wanted, options);
@@ -47,7 +53,8 @@ async function printRemoteLog(
   options: LogsOptions,
 ): Promise<void> {
   const { logs } = await api.request('GET /logs');
-  const name = logs.includes(wanted) ? wanted : await endpointIdOf(context, wanted, options, logs);
+  const name =
+    options.branch === undefined && logs.includes(wanted) ? wanted : await endpointIdOf(context, wanted, options, logs);
   const query = { lines: options.lines, follow: options.follow === true };
   for await (const text of api.lines('GET /logs/:log', { log: name, query })) {
     for (const line of text.split('\n')) context.print(options.output === 'json' ? jsonLogLine(line) : line);
@@ -57,7 +64,7 @@ async function printRemoteLog(
 async function findLog(context: CliContext, wanted: string, options: LogsOptions): Promise<string> {
   const directory = join(findDataDirectory(options.dataDir, context), 'logs');
   const pathOf = (name: string): string => join(directory, `${name}.log`);
-  if (wanted === basename(wanted) && existsSync(pathOf(wanted))) return pathOf(wanted);
+  if (options.branch === undefined && wanted === basename(wanted) && existsSync(pathOf(wanted))) return pathOf(wanted);
   const files = existsSync(directory) ? readdirSync(directory).filter((name) => name.endsWith('.log')) : [];
   const id = await endpointIdOf(
     context,

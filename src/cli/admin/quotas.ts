@@ -37,21 +37,24 @@ export function quotasCommand(context: CliContext): Command {
       const { quotas } = await api.request('GET /quotas', { query: { project_id: project?.id } });
       show(context, options, quotas, () => tableOf(quotas));
     });
-  const set = projectCommand('set', "change a project's quota, or that of a user or a sandbox key", {
+  const update = projectCommand('update', "change a project's quota, or that of a user or a sandbox key", {
     notes: '\nLimits that you omit do not change. The value "none" removes a limit.',
-    examples: ['strata quotas set --max-storage 500GB', 'strata quotas set --user ada --max-computes 5 --max-cu 2'],
+    examples: [
+      'strata quotas update --max-storage 500GB',
+      'strata quotas update --user ada --max-computes 5 --max-cu 2',
+    ],
   })
     .addOption(new Option('--user <user>', 'name or ID of the user').conflicts(['key', 'project']))
     .addOption(new Option('--key <id>', 'ID of the sandbox key').argParser(wholeNumber(1)).conflicts('project'));
-  withLimitOptions(set).action(async (options: SetOptions) => {
+  withLimitOptions(update).action(async (options: SetOptions) => {
     const quotas = await change(context, options);
     show(context, options, quotas, () => tableOf(quotas));
   });
   return new Command('quotas')
     .description('show and limit the storage and computes of projects, users and sandbox keys')
     .addCommand(list, { isDefault: true })
-    .addCommand(set)
-    .addHelpText('after', '\nExample:\n  $ strata quotas set --key 3 --max-storage 5GB');
+    .addCommand(update)
+    .addHelpText('after', '\nExample:\n  $ strata quotas update --key 3 --max-storage 5GB');
 }
 
 export function withLimitOptions(command: Command): Command {
@@ -107,7 +110,7 @@ function computeUnits(text: string): number {
 }
 
 function tableOf(quotas: readonly Quota[]): string {
-  if (quotas.length === 0) return 'there is no quota: set one with "strata quotas set"';
+  if (quotas.length === 0) return 'there is no quota: set one with "strata quotas update"';
   return formatTable(
     ['HOLDER', ...QUOTA_FIELDS.map((field) => QUOTA_LIMITS[field].name.toUpperCase())],
     quotas.map((quota) => {

@@ -23,6 +23,7 @@ import {
 } from '../client/context.ts';
 import { findBranch } from '../client/entities.ts';
 import { findUpwards } from '../client/find-upwards.ts';
+import { assertOneTarget, withBranchOption } from '../client/branch-option.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatCount, formatFields, formatTable } from '../../base/format.ts';
 import { wholeNumber } from '../client/numbers.ts';
@@ -136,6 +137,7 @@ interface VerifyOptions {
 }
 
 interface DumpOptions extends ProjectOptions {
+  readonly branch?: string;
   readonly start?: Lsn;
   readonly end?: Lsn;
   readonly relation?: DumpFilter['relation'];
@@ -193,7 +195,7 @@ export function walCommand(context: CliContext, tools: WalTools, setExitCode: (c
       if (report.mismatches > 0 || damage !== undefined) setExitCode(1);
     });
 
-  const dump = projectCommand('dump', 'print WAL records', DUMP_HELP)
+  const dump = withBranchOption(projectCommand('dump', 'print WAL records', DUMP_HELP))
     .argument('[source]', 'directory of WAL segments, or name or ID of a branch (default: the default branch)')
     .option('--start <lsn>', 'start at the first record at or after this LSN', lsn)
     .option('--end <lsn>', 'stop before the first record that ends after this LSN', lsn)
@@ -249,10 +251,11 @@ export function walCommand(context: CliContext, tools: WalTools, setExitCode: (c
     .addHelpText('after', '\nExample:\n  $ strata wal dump main --limit 20');
 }
 
-async function findPlace(context: CliContext, place: string | undefined, options: ProjectOptions): Promise<DumpPlace> {
+async function findPlace(context: CliContext, place: string | undefined, options: DumpOptions): Promise<DumpPlace> {
+  assertOneTarget(place, options.branch);
   if (place !== undefined && isDirectory(place)) return { kind: 'directory', path: place };
   if (place?.includes('/') === true) throw new CliError(`there is no directory ${place}`);
-  const { params, ...found } = await findBranchPlace(context, place, options);
+  const { params, ...found } = await findBranchPlace(context, place ?? options.branch, options);
   // Make sure that the safekeepers have the branch's latest commits: requesting the branch's head flushes its WAL to
   // them. If the request fails, only print a warning, because this command must also work when the platform is broken.
   await found.platform.api.request('GET /projects/:project/branches/:branch/point', params).catch((error: Error) => {

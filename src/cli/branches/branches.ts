@@ -21,6 +21,7 @@ import { withNewName } from '../client/new-name.ts';
 import { parsePoint, POINT_FORMS, timeFields } from '../client/point.ts';
 import { mergeCommand, pickCommand } from './merge.ts';
 import { mergesCommand } from './past-merges.ts';
+import { protectionCommand } from './protect.ts';
 import { exposedCommand, restrictCommand, unrestrictCommand } from './restrict.ts';
 import { confirmOpening, type OpeningOptions, withOpening } from './restricted-rows.ts';
 import { rowDiffCommand } from './row-diff.ts';
@@ -244,6 +245,8 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
     .addCommand(list)
     .addCommand(rename)
     .addCommand(setDefault)
+    .addCommand(protectionCommand(context, 'protect'))
+    .addCommand(protectionCommand(context, 'unprotect'))
     .addCommand(restrictCommand(context))
     .addCommand(unrestrictCommand(context, ask))
     .addCommand(exposedCommand(context))

@@ -7,6 +7,11 @@ import { CliError } from '../../base/cli-error.ts';
 import type { CliContext, ProjectScope } from '../client/context.ts';
 import { findBranch, listBranches } from '../client/entities.ts';
 
+/** Returns the branch that `--parent` names, or the default parent. */
+export async function findParent(context: CliContext, scope: ProjectScope, name: string | undefined): Promise<Branch> {
+  return name === undefined ? defaultParent(context, scope) : findBranch(scope.api, scope.project, name);
+}
+
 /** Returns the default branch or, if the caller may not copy it, the development base. */
 export async function defaultParent(context: CliContext, scope: ProjectScope): Promise<Branch> {
   const { api, project } = scope;

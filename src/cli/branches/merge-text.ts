@@ -1,4 +1,4 @@
-/** The text output of `strata branches merge` and `branches cherry-pick`. */
+/** The text output of `strata branches merge`, `branches cherry-pick` and `strata revert`. */
 import type { MergeAnswer } from '../../api/v2/merges.ts';
 import { countRows } from '../../api/v2/client-helpers.ts';
 import { formatCount, formatTable, quoteForShell } from '../../base/format.ts';
@@ -20,12 +20,14 @@ const NOTHING_LEFT = {
   merge: (from: string, into: string) => `nothing to merge: ${into} already has all changes from ${from}`,
   pick: (from: string, into: string) => `nothing to cherry-pick: ${into} already has the selected changes from ${from}`,
   undo: (_from: string, into: string) => `nothing to undo: no changes from the merge remain in ${into}`,
+  revert: (from: string, into: string) => `nothing to revert: no rows or schemas in ${into} have changes from ${from}`,
 } as const;
 
 const DONE = {
   merge: (from: string, into: string) => `merged ${from} into ${into}`,
   pick: (from: string, into: string) => `cherry-picked the selected changes from ${from} into ${into}`,
   undo: (from: string, into: string) => `undid the merge of ${from} into ${into}`,
+  revert: (from: string, into: string) => `reverted ${from} in ${into}`,
 } as const;
 
 export const CONFLICTS_HEADING = 'conflicts (each line starts with the ID of the conflict):';
@@ -46,7 +48,9 @@ export function resolutionHint(answer: Partial<MergeAnswer>, { verb, into }: Mer
     ? `resolve one with --resolve ID=theirs (or =ours), ${byRule}or all with --ours or --theirs`
     : side
       ? `resolve one with --resolve ID=${side}, or all with --${side}`
-      : 'change one of the branches, and try again';
+      : verb === 'revert'
+        ? 'revert or correct the later changes first, or select other rows'
+        : 'change one of the branches, and try again';
   return answer.can_fast_forward
     ? `${hint}\n${into} has no changes of its own: you can ${fastForwardHint(into)}`
     : hint;
@@ -90,14 +94,14 @@ export function textOf(answer: MergeAnswer, told: MergeLabels): string {
     ...(remaining === 0 ? [] : [`rows that differ from what the merge wrote: ${remaining}`]),
     ...(preview && !told.isReview && (isChange || conflicts.length > 0)
       ? [
-          `to apply only the previewed changes: --source-lsn ${answer.source_lsn}; to fail if ${into} has changed: ` +
-            `--target-lsn ${answer.lsn}`,
+          (verb === 'revert' ? '' : `to apply only the previewed changes: --source-lsn ${answer.source_lsn}; `) +
+            `to fail if ${into} has changed: --target-lsn ${answer.lsn}`,
         ]
       : []),
     ...(conflicts.length === 0
       ? []
       : [`${formatCount(answer.conflict_count, 'conflict')} must be resolved first: ${hint()}`]),
-    ...(preview || !isChange || verb === 'undo'
+    ...(preview || !isChange || verb === 'undo' || verb === 'revert'
       ? []
       : [`to undo: strata branches merge ${[from, '--into', into, ...scope].map(quoteForShell).join(' ')} --undo`]),
   ].join('\n');

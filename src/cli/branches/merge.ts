@@ -9,7 +9,14 @@ import { CliError } from '../../base/cli-error.ts';
 import { formatCount } from '../../base/format.ts';
 import type { CommandHelp } from '../client/help.ts';
 import { parseRule, readRulesFile, RULES_FILE } from './merge-rules.ts';
-import { CONFLICTS_HEADING, conflictsText, fastForwardHint, resolutionHint, textOf } from './merge-text.ts';
+import {
+  CONFLICTS_HEADING,
+  conflictsText,
+  fastForwardHint,
+  type MergeLabels,
+  resolutionHint,
+  textOf,
+} from './merge-text.ts';
 import { type Ask, terminalAsk } from '../client/ask.ts';
 import { confirmOpening, type OpeningOptions, withOpening } from './restricted-rows.ts';
 
@@ -156,7 +163,7 @@ export function pickCommand(context: CliContext, ask: () => Ask = terminalAsk): 
     });
 }
 
-function parseKey(text: string): string[] {
+export function parseKey(text: string): string[] {
   try {
     const values = parseExactly(text);
     if (Array.isArray(values) && values.every((value) => typeof value !== 'object')) return values.map(String);
@@ -223,7 +230,7 @@ export function resolutionsOf(options: ResolvingOptions): Pick<MergeBody, 'resol
   };
 }
 
-function collect(value: string, before: readonly string[]): string[] {
+export function collect(value: string, before: readonly string[]): string[] {
   return [...before, value];
 }
 
@@ -265,27 +272,38 @@ async function merge(
       body: { merge: body },
     })
     .catch((error: unknown) => {
-      if (!(error instanceof CliError)) throw error;
-      // The error response of a rejected merge lists its conflicts.
-      const refused = error.answer as Partial<MergeAnswer> | undefined;
-      if (refused?.conflicts === undefined) {
-        for (const note of fileNotes) context.printError(note);
-        if (refused?.can_fast_forward) error.message += `: ${fastForwardHint(target.name)}`;
-        throw error;
-      }
-      const notes = [...fileNotes, ...(refused.notes ?? [])];
-      const lines = [conflictsText({ ...refused, conflicts: refused.conflicts }), ...notes];
-      if (options.output === 'json') {
-        show(context, options, { ...refused, notes }, () => '');
-        context.printError(lines.join('\n'));
-        throw error;
-      }
-      context.printError([CONFLICTS_HEADING, ...lines].join('\n'));
-      const count = formatCount(refused.conflict_count ?? refused.conflicts.length, 'conflict');
-      throw new CliError(`${count}: nothing was merged; ${resolutionHint(refused, told)}`, 1, { cause: error });
+      throw reportConflicts(context, options, told, error, fileNotes);
     });
   const answer = { ...merged, notes: [...fileNotes, ...merged.notes] };
   show(context, options, answer, () => textOf(answer, told));
+}
+
+/** Prints the conflicts that the error response of a rejected merge lists. Returns the error to throw. */
+export function reportConflicts(
+  context: CliContext,
+  options: ProjectOptions,
+  told: MergeLabels,
+  error: unknown,
+  fileNotes: readonly string[] = [],
+): unknown {
+  if (!(error instanceof CliError)) return error;
+  const refused = error.answer as Partial<MergeAnswer> | undefined;
+  if (refused?.conflicts === undefined) {
+    for (const note of fileNotes) context.printError(note);
+    if (refused?.can_fast_forward) error.message += `: ${fastForwardHint(told.into)}`;
+    return error;
+  }
+  const notes = [...fileNotes, ...(refused.notes ?? [])];
+  const lines = [conflictsText({ ...refused, conflicts: refused.conflicts }), ...notes];
+  if (options.output === 'json') {
+    show(context, options, { ...refused, notes }, () => '');
+    context.printError(lines.join('\n'));
+    return error;
+  }
+  context.printError([CONFLICTS_HEADING, ...lines].join('\n'));
+  const count = formatCount(refused.conflict_count ?? refused.conflicts.length, 'conflict');
+  const outcome = `nothing was ${told.verb === 'revert' ? 'reverted' : 'merged'}`;
+  return new CliError(`${count}: ${outcome}; ${resolutionHint(refused, told)}`, 1, { cause: error });
 }
 
 /** Parses a duration. The default unit is milliseconds, as for Postgres timeouts. */

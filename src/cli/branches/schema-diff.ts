@@ -13,20 +13,20 @@ import type { CommandHelp } from '../client/help.ts';
 
 interface SchemaDiffOptions extends ProjectOptions {
   readonly database?: string;
-  readonly at?: string;
+  readonly from?: string;
   readonly byObject: boolean;
 }
 
 const HELP: CommandHelp = {
   notes: `
-The default base is the parent branch or, with --at, the branch itself. Lines
+The default base is the parent branch or, with --from, the branch itself. Lines
 that begin with + belong to the first branch. A schema-only branch is compared
 with its first state.`,
   examples: [
     'strata branches schema-diff dev',
     'strata branches schema-diff dev --by-object',
     'strata branches schema-diff dev main --database shop',
-    "strata branches schema-diff main --at 'yesterday 14:00'",
+    "strata branches schema-diff main --from 'yesterday 14:00'",
   ],
 };
 
@@ -34,7 +34,7 @@ export function schemaDiffCommand(context: CliContext): Command {
   return projectCommand('schema-diff', 'show the schema differences between two branches or points in time', HELP)
     .argument('<branch>', 'name or ID of the branch')
     .argument('[base]', 'name or ID of the base branch to compare with')
-    .option('--at <point>', `compare with the base at this point: ${POINT_FORMS}`)
+    .option('--from <point>', `compare with the base at this point: ${POINT_FORMS}`)
     .option('--database <name>', 'compare only this database (default: all databases)')
     .option(
       '--by-object',
@@ -42,7 +42,7 @@ export function schemaDiffCommand(context: CliContext): Command {
       false,
     )
     .action(async (wanted: string, baseWanted: string | undefined, options: SchemaDiffOptions) => {
-      const point = options.at === undefined ? undefined : parsePoint(options.at, context);
+      const point = options.from === undefined ? undefined : parsePoint(options.from, context, '--from');
       const { api, project } = await openProject(context, options);
       const branch = await findBranch(api, project, wanted);
       const baseId =
@@ -52,7 +52,7 @@ export function schemaDiffCommand(context: CliContext): Command {
             : branch.id
           : (await findBranch(api, project, baseWanted)).id;
       if (baseId === undefined && branch.init_source !== 'schema-only') {
-        throw new CliError(`branch ${branch.name} has no parent to compare with: specify --at or a base branch`, 2);
+        throw new CliError(`branch ${branch.name} has no parent to compare with: specify --from or a base branch`, 2);
       }
       const params = branchParams(branch);
       const base = { base_branch_id: baseId, ...(point && { [`base_${point.kind}`]: point.value }) };

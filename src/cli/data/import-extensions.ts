@@ -44,7 +44,7 @@ export async function finishJobs(client: Client, source: ImportSource, target: T
     .join(' ');
   const start =
     `the ${JOB_SCHEDULER} jobs run only if the project preloads ${JOB_SCHEDULER}, and after ` +
-    `"strata endpoints set ${target.branchId} ${settings} --project ${target.project.id}": ` +
+    `"strata endpoints update ${target.branchId} ${settings} --project ${target.project.id}": ` +
     'stop them in the source first';
   return [start, ...(await adaptJobs(client, { database: source.database, runsOrphans: true }))];
 }

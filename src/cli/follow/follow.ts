@@ -1,4 +1,4 @@
-/** `strata follow` and `strata unfollow`. start.ts has the command that begins following. */
+/** `strata follow`. start.ts has the command that begins following. */
 import { readFile } from 'node:fs/promises';
 import { text as readAll } from 'node:stream/consumers';
 import { Command } from 'commander';
@@ -42,17 +42,18 @@ export function followCommand(context: CliContext, exit: (code: number) => void)
     .addCommand(updateCommand(context))
     .addCommand(copyCommand(context))
     .addCommand(cutoverCommand(context))
+    .addCommand(stopCommand(context))
     .addCommand(forgetCommand(context))
     .addHelpText('after', helpText({ notes, examples: START_EXAMPLES }));
 }
 
-export function unfollowCommand(context: CliContext): Command {
+export function stopCommand(context: CliContext): Command {
   const notes = `
 Drops the slot in the source. The branch keeps what it has received, and becomes
 writable. Nothing is verified: to move a database, use "strata follow cutover".
 During the first copy, the project is deleted.`;
-  const help = { notes, examples: ['strata unfollow prod'] };
-  return platformCommand('unfollow', 'stop following a source, and make the branch writable', help)
+  const help = { notes, examples: ['strata follow stop prod'] };
+  return platformCommand('stop', 'stop following a source, and make the branch writable', help)
     .argument('[project]', PROJECT_HELP)
     .option('--yes', 'do not ask for confirmation')
     .action(async (wanted: string | undefined, options: ConfirmedOptions) => {

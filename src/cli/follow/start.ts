@@ -50,7 +50,7 @@ writes that branch. Its children are ordinary branches.
 
 Supply the password in PGPASSWORD or ~/.pgpass, or pass the connection string on
 standard input (--from -). Strata stores it encrypted. If you interrupt the
-command, the first copy continues; "strata unfollow" cancels it.`;
+command, the first copy continues; "strata follow stop" cancels it.`;
   const command = platformCommand('start', 'check a Postgres server, and follow it', {
     notes,
     examples: START_EXAMPLES,
@@ -113,7 +113,7 @@ export async function awaitCopy(
     print(follow);
     if (follow.failing_since === undefined || context.now() - Date.parse(follow.failing_since) < FAILING_MS_MAX)
       continue;
-    const next = `Strata keeps trying; to cancel and drop the slot, run "strata unfollow ${follow.project_id}"`;
+    const next = `Strata keeps trying; to cancel and drop the slot, run "strata follow stop ${follow.project_id}"`;
     throw new CliError(`the copy is failing: ${printable(follow.error!)}\n${next}`);
   }
   // Cancelling a first copy removes the project, so the advice of the summary would not apply.

@@ -8,9 +8,8 @@ import { failureReport } from '../../library/fixtures.ts';
 import { joinPrivatePlatform } from '../../library/private-platform.ts';
 import { sharedHost } from '../../library/shared-platform.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
-import { defaultParent } from '../branches/development-base.ts';
+import { findParent } from '../branches/development-base.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand } from '../client/context.ts';
-import { findBranch } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
 import { notEmpty, oneOf } from '../client/numbers.ts';
 import { NOT_FOUND_EXIT_CODE, runUserProgram } from '../client/user-program.ts';
@@ -76,9 +75,7 @@ async function runShared(context: CliContext, options: ExecOptions, run: Run): P
     throw new CliError('--setup, --files, --pg-version and --pg-bin-dir require --private', 2);
   }
   const { api, project } = await openProject(context, options);
-  const parent = await (options.parent === undefined
-    ? defaultParent(context, { api, project })
-    : findBranch(api, project, options.parent));
+  const parent = await findParent(context, { api, project }, options.parent);
   const broker = new Broker(api, project.id, sharedHost(api.origin, project.id));
   const session = broker.openSession();
   try {

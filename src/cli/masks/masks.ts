@@ -14,6 +14,7 @@ import { type CliContext, openProject, projectCommand, type ProjectOptions, show
 import { findBranch } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
 import { timeMs } from '../client/numbers.ts';
+import { describeDraft } from './draft.ts';
 import { adviceOn, checkRules, describeMasking, listMasked, pathIn, printable, readRules } from './masking.ts';
 import { previewCommand } from './preview.ts';
 import { purgeCommand } from './purge.ts';
@@ -70,7 +71,7 @@ function suggestCommand(context: CliContext): Command {
       const reference = options.reference ?? (existing && parseRules(existing.document).reference);
       const route = 'GET /projects/:project/branches/:branch/masks/suggestions';
       const draft = await api.request(route, { ...params, query: { reference } });
-      const { describeDraft, draftRules } = await import('./draft.ts');
+      const { draftRules } = await import('../../api/client/rules-draft.ts');
       const { text, added } = draftRules(draft.tables, /\.json$/i.test(path ?? ''), existing, reference);
       if (target === undefined) return show(context, options, draft, () => text.trimEnd());
       if (text !== existing?.text) writeFileSync(target, text);

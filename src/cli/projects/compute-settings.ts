@@ -1,4 +1,4 @@
-/** Formats the memory settings of a running compute, with their origins, as rows for `formatFields`. */
+/** Formats an endpoint's suspend timeout, and the memory settings of its compute, as rows for `formatFields`. */
 import type { TunedSetting } from '../../api/settings/endpoint-settings.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 
@@ -12,6 +12,10 @@ const SOURCES: Readonly<Record<TunedSetting['source'], string>> = {
 
 export function describeSettings({ compute_settings: settings = [] }: Endpoint): [string, string][] {
   return settings.map((setting, index) => [index === 0 ? 'settings' : '', `${setting.name} = ${valueOf(setting)}`]);
+}
+
+export function describeTimeout({ suspend_timeout_seconds: seconds }: Endpoint): [string, string][] {
+  return [['suspend', seconds > 0 ? `after ${seconds} s` : seconds < 0 ? 'never' : "after the platform's timeout"]];
 }
 
 /** Returns no row unless the endpoint is active. */

@@ -114,6 +114,7 @@ export function psqlCommand(
     });
 }
 
+/** The predecessor of `roles reset-password`. Its argument is a branch, and it prints only the connection string. */
 export function resetPasswordCommand(context: CliContext): Command {
   const description = 'set a new random password for a role and print the new connection string';
   return withTarget(projectCommand('reset-password', description, 'reset-password dev')).action(
@@ -170,7 +171,7 @@ async function findTarget(
   return targetIn(scope, branch, endpoint?.id, options);
 }
 
-async function targetIn(
+export async function targetIn(
   { api }: ProjectScope,
   branch: Branch,
   endpointId: string | undefined,

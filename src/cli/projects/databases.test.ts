@@ -67,6 +67,6 @@ test('databases and roles can be managed from the CLI, and schema-diff compares 
   assert.equal(databases[0]!.name, 'shop');
   world.computes.schemas.set(branch.timeline_id, 'CREATE TABLE a ();');
   const lsn = world.storage.commit(branch.timeline_id, world.nowMs * 1000).toString(16);
-  const since = await run(['schema-diff', 'main', '--at', `0/${lsn}`, '--database', 'stratadb']);
+  const since = await run(['schema-diff', 'main', '--from', `0/${lsn}`, '--database', 'stratadb']);
   assert.match(since, /^--- a\/stratadb\n\+\+\+ b\/stratadb\n@@ .*\n -- stratadb\n\+CREATE TABLE a \(\);/);
 });

@@ -1,26 +1,31 @@
-/** `strata endpoints set`. */
-import type { Command } from 'commander';
+/** `strata endpoints update`. */
+import { type Command, InvalidArgumentError, Option } from 'commander';
 import { REPLICAS } from '../../api/settings/read-only-settings.ts';
 import type { EndpointSettings, RequestedSizeLimits } from '../../api/v2/endpoints.ts';
-import { describeBuffers } from './compute-settings.ts';
+import { describeBuffers, describeTimeout } from './compute-settings.ts';
 import { describeSize, sizeOption } from './compute-size.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
 import { findEndpoint } from '../client/find-endpoint.ts';
+import { assertOneTarget, withBranchOption } from '../client/branch-option.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatFields, formatTable } from '../../base/format.ts';
 import { waitFor } from './operations.ts';
 
-interface SetOptions extends ProjectOptions {
+interface UpdateOptions extends ProjectOptions {
+  readonly branch?: string;
   readonly all?: true;
   readonly cu?: RequestedSizeLimits;
   readonly replicas?: string;
+  readonly suspendTimeout?: number;
 }
 
-export function setCommand(context: CliContext): Command {
-  return projectCommand(
-    'set',
-    'set or show the Postgres settings of an endpoint, or set its size',
-    'endpoints set main work_mem=64MB',
+export function updateCommand(context: CliContext): Command {
+  return withBranchOption(
+    projectCommand(
+      'update',
+      'set or show the Postgres settings of an endpoint, or set its size or suspend timeout',
+      'endpoints update main work_mem=64MB',
+    ),
   )
     .argument(
       '[endpoint|setting=value...]',
@@ -33,12 +38,23 @@ export function setCommand(context: CliContext): Command {
         'the settings of an individual endpoint take precedence',
     )
     .addOption(sizeOption('of the endpoint'))
+    .addOption(
+      new Option(
+        '--suspend-timeout <seconds>',
+        'suspend the endpoint after this many seconds without connections; ' +
+          "-1 means never, and default means the platform's timeout",
+      )
+        .argParser(suspendSeconds)
+        .conflicts('all'),
+    )
     .option(
       '--replicas <number>',
       'number of read replicas behind a read-only endpoint: a count such as 2, or an autoscaling range such as 1-3',
     )
-    .action(async (words: readonly string[], options: SetOptions) => {
-      const { target, changes } = readWords(words);
+    .action(async (words: readonly string[], options: UpdateOptions) => {
+      const { target: argument, changes } = readWords(words);
+      assertOneTarget(argument, options.branch);
+      const target = argument ?? options.branch;
       if (options.replicas !== undefined) changes.push([REPLICAS, options.replicas]);
       if (options.all && target !== undefined)
         throw new CliError(`--all cannot be used with an endpoint: omit ${target}`, 2);
@@ -55,14 +71,21 @@ export function setCommand(context: CliContext): Command {
       const params = id === undefined ? undefined : { project: project.id, endpoint: id };
       const readEndpoint = async () =>
         params && (await api.request('GET /projects/:project/endpoints/:endpoint', params)).endpoint;
-      if (params !== undefined && options.cu !== undefined && changes.length === 0) {
+      const { cu, suspendTimeout: seconds } = options;
+      const fields = { ...cu, suspend_timeout_seconds: seconds };
+      if (params !== undefined && (cu ?? seconds) !== undefined && changes.length === 0) {
         const { endpoint } = await api.request('PATCH /projects/:project/endpoints/:endpoint', {
           ...params,
-          body: { endpoint: options.cu },
+          body: { endpoint: fields },
         });
         const buffers = options.output === 'json' ? [] : describeBuffers(await readEndpoint());
         return show(context, options, endpoint, () =>
-          formatFields([['endpoint', endpoint.id], ...describeSize(endpoint), ...buffers]),
+          formatFields([
+            ['endpoint', endpoint.id],
+            ...describeSize(endpoint),
+            ...describeTimeout(endpoint),
+            ...buffers,
+          ]),
         );
       }
       const read = async (): Promise<EndpointSettings> => {
@@ -88,7 +111,7 @@ export function setCommand(context: CliContext): Command {
               })
             : await api.request('PATCH /projects/:project/endpoints/:endpoint', {
                 ...params,
-                body: { endpoint: { settings: asked, ...options.cu } },
+                body: { endpoint: { settings: asked, ...fields } },
               });
         for (const operation of operations) await waitFor(scope, operation, context);
         settings = await read();
@@ -107,6 +130,13 @@ export function setCommand(context: CliContext): Command {
         rows.length === 0 ? 'no custom settings' : formatTable(['SETTING', 'VALUE'], rows),
       );
     });
+}
+
+/** The API has 0 for the platform's default. The CLI rejects 0, which a user would take for "at once" or "never". */
+function suspendSeconds(text: string): number {
+  if (text === 'default') return 0;
+  if (/^(-1|[1-9]\d*)$/.test(text)) return Number(text);
+  throw new InvalidArgumentError('It must be 1 or more, -1 for never, or default.');
 }
 
 function readWords(words: readonly string[]): { target: string | undefined; changes: [string, string][] } {

@@ -1,15 +1,16 @@
-/** `strata endpoints create | list | get | start | suspend | delete`. */
+/** `strata endpoints create | list | show | metrics | update | start | suspend | delete`. */
 import { Command } from 'commander';
 import { REPLICAS } from '../../api/settings/read-only-settings.ts';
 import type { Endpoint, RequestedSizeLimits } from '../../api/v2/endpoints.ts';
 import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import { describeSize, formatComputeSize, sizeOption } from './compute-size.ts';
-import { describeSettings } from './compute-settings.ts';
+import { describeSettings, describeTimeout } from './compute-settings.ts';
 import { connectionUri } from './connect.ts';
 import { tableUri } from './remote-uri.ts';
 import { type CliContext, type ProjectOptions, openProject, projectCommand, show } from '../client/context.ts';
 import { findBranch, listBranches, listEndpoints, namesOfBranches } from '../client/entities.ts';
-import { setCommand } from './endpoint-settings.ts';
+import { metricsCommand } from './endpoint-metrics.ts';
+import { updateCommand } from './endpoint-settings.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { findEndpoint } from '../client/find-endpoint.ts';
 import { formatAgo, formatBytes, formatFields, formatTable } from '../../base/format.ts';
@@ -61,8 +62,9 @@ export function endpointsCommand(context: CliContext, ask: () => Ask = terminalA
     .description('create, list, configure, start, suspend and delete endpoints')
     .addCommand(createCommand(context))
     .addCommand(list)
-    .addCommand(getCommand(context))
-    .addCommand(setCommand(context))
+    .addCommand(showCommand(context))
+    .addCommand(metricsCommand(context))
+    .addCommand(updateCommand(context))
     .addCommand(
       changeCommand(context, 'start', 'start an endpoint and wait until it accepts connections', 'active').option(
         '--timing',
@@ -105,8 +107,8 @@ function createCommand(context: CliContext): Command {
     });
 }
 
-function getCommand(context: CliContext): Command {
-  return projectCommand('get', 'show the details of an endpoint', 'endpoints get main')
+function showCommand(context: CliContext): Command {
+  return projectCommand('show', 'show the details of an endpoint', 'endpoints show main')
     .argument('[endpoint]', 'ID of the endpoint, or name or ID of its branch (default: the default branch)')
     .action(async (wanted: string | undefined, options: ProjectOptions) => {
       const scope = await openProject(context, options);
@@ -128,6 +130,7 @@ function getCommand(context: CliContext): Command {
           ['state', endpoint.current_state],
           ...describeSize(endpoint),
           ['last active', formatAgo(endpoint.last_active, context.now())],
+          ...describeTimeout(endpoint),
           ...describeSettings(endpoint),
         ]),
       );

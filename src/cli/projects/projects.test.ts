@@ -57,7 +57,10 @@ test('projects can be deleted, recovered and purged, and reset-password prints a
   assert.deepEqual(names(), ['other', 'shop']);
 
   await world.control.projects.create({ name: 'secret', store_passwords: false });
-  await assert.rejects(run('connection-string --project secret'), /store_passwords: false.*strata reset-password/);
+  await assert.rejects(
+    run('connection-string --project secret'),
+    /store_passwords: false.*strata roles reset-password/,
+  );
   assert.match(await run('reset-password --project secret'), /^postgresql:\/\/stratadb_owner:\w+@.*\/stratadb/);
 });
 

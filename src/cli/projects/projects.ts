@@ -1,5 +1,6 @@
 /** `strata projects create | list | update | delete | recover | move`. */
 import { Command, InvalidArgumentError, Option } from 'commander';
+import type { AllowedIps } from '../../api/settings/allowed-ips.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import type { RequestedSizeLimits } from '../../api/v2/endpoints.ts';
 import type { DeletedProject } from '../../api/v2/projects.ts';
@@ -42,6 +43,7 @@ interface CreateOptions extends CommonOptions {
   readonly pgBuild?: string;
   readonly role?: string;
   readonly database?: string;
+  readonly storePasswords?: boolean;
   readonly enableLogicalReplication?: true;
   readonly preload?: readonly string[];
   readonly cu?: RequestedSizeLimits;
@@ -50,6 +52,8 @@ interface CreateOptions extends CommonOptions {
 interface UpdateOptions extends CommonOptions {
   readonly restrictedBranching?: 'maintainers' | 'developers';
   readonly strict?: boolean;
+  readonly allowedIps?: readonly string[];
+  readonly allowedIpsFor?: 'all' | 'protected';
   /** False for `--no-development-base`. */
   readonly developmentBase?: string | false;
   readonly name?: string;
@@ -76,7 +80,8 @@ export function projectsCommand(context: CliContext, ask: () => Ask = terminalAs
     .option('--retention <time>', `${RETENTION} (default: 7d)`, historySeconds)
     .addOption(sizeOption('of the endpoints of the project'))
     .option('--enable-logical-replication', LOGICAL_REPLICATION)
-    .option('--preload <names>', PRELOAD, libraryNames)
+    .option('--preload <names>', PRELOAD, listOrNone)
+    .option('--no-store-passwords', 'show each password only once, and store only its verifier')
     .action(async (_, options: CreateOptions) => {
       const { api } = openPlatform(context, options);
       const created = await api.request('POST /projects', { body: { project: createRequest(options) } });
@@ -123,11 +128,22 @@ export function projectsCommand(context: CliContext, ask: () => Ask = terminalAs
       '--enable-logical-replication',
       `${LOGICAL_REPLICATION}; cannot be disabled later; restarts running computes`,
     )
-    .option('--preload <names>', `${PRELOAD}, or none to clear the list; restarts running computes`, libraryNames)
+    .option('--preload <names>', `${PRELOAD}, or none to clear the list; restarts running computes`, listOrNone)
     .addOption(
       new Option('--restricted-branching <who>', 'who may create branches with rows from restricted branches').choices([
         'maintainers',
         'developers',
+      ]),
+    )
+    .option(
+      '--allowed-ips <list>',
+      'comma-separated addresses, networks and ranges that may connect, or none to remove the allowlist',
+      listOrNone,
+    )
+    .addOption(
+      new Option('--allowed-ips-for <branches>', 'branches to which the allowlist applies').choices([
+        'all',
+        'protected',
       ]),
     )
     .option('--development-base <branch>', 'branch from which developers create theirs, such as a masked branch')
@@ -136,11 +152,15 @@ export function projectsCommand(context: CliContext, ask: () => Ask = terminalAs
     .option('--no-strict', 'disable strict mode; restricted branches stay restricted')
     .action(async (wanted: string, { name, retention, cu, restrictedBranching, strict, ...options }: UpdateOptions) => {
       const settings = settingsOf(options);
-      const { developmentBase: base } = options;
-      if ([name, retention, cu, settings, restrictedBranching, strict, base].every((each) => each === undefined)) {
+      const { developmentBase: base, allowedIps: ips, allowedIpsFor: ipsFor } = options;
+      const changesIps = (ips ?? ipsFor) !== undefined;
+      if (
+        !changesIps &&
+        [name, retention, cu, settings, restrictedBranching, strict, base].every((each) => each === undefined)
+      ) {
         throw new CliError(
           'no change specified: use --name, --retention, --cu, --preload, --restricted-branching, --strict, ' +
-            '--development-base or --enable-logical-replication',
+            '--allowed-ips, --allowed-ips-for, --development-base or --enable-logical-replication',
           2,
         );
       }
@@ -149,13 +169,24 @@ export function projectsCommand(context: CliContext, ask: () => Ask = terminalAs
       const found = await findProject(api, wanted);
       const { id } = found;
       const baseBranch = typeof base === 'string' ? await findBranch(api, found, base) : undefined;
+      const before = found.settings.allowed_ips;
+      const allowedIps = {
+        ips: ips ?? before?.ips ?? [],
+        protected_branches_only:
+          ipsFor === undefined ? before?.protected_branches_only === true : ipsFor === 'protected',
+      };
+      const allSettings = {
+        ...settings,
+        ...(base !== undefined && { development_base_id: baseBranch?.id ?? null }),
+        ...(changesIps && { allowed_ips: allowedIps }),
+      };
       const changes = {
         name,
         history_retention_seconds: retention,
         default_endpoint_settings: cu,
         restricted_branching: restrictedBranching,
         strict_restriction: strict,
-        settings: base === undefined ? settings : { ...settings, development_base_id: baseBranch?.id ?? null },
+        settings: Object.keys(allSettings).length === 0 ? undefined : allSettings,
       };
       const { project } = await api.request('PATCH /projects/:project', { project: id, body: { project: changes } });
       if (strict) assertStrict(project);
@@ -168,6 +199,7 @@ export function projectsCommand(context: CliContext, ask: () => Ask = terminalAs
           ...(strict === undefined
             ? []
             : [['strict mode', strict ? 'on; "strata branches exposed" lists what is already open' : 'off'] as const]),
+          ...(changesIps ? [['allowed addresses', describeAllowedIps(allowedIps)] as const] : []),
           ...(base === undefined ? [] : [['development base', baseBranch?.name ?? 'none'] as const]),
           ...(restrictedBranching
             ? [['restricted branching', project.restricted_branching ?? 'maintainers'] as const]
@@ -251,6 +283,10 @@ function historySeconds(text: string): number {
   throw new InvalidArgumentError('It must be from 6h to 30d, in hours (36h) or days (7d).');
 }
 
+function describeAllowedIps({ ips, protected_branches_only: isForProtected }: Required<AllowedIps>): string {
+  return ips.length === 0 ? 'all' : `${ips.join(', ')} (for ${isForProtected ? 'protected' : 'all'} branches)`;
+}
+
 function formatHours(hours: number): string {
   const [count, unit] = hours % 24 === 0 ? [hours / 24, 'day'] : [hours, 'hour'];
   return `${count} ${unit}${count === 1 ? '' : 's'}`;
@@ -266,6 +302,7 @@ function createRequest(options: CreateOptions): BodyOf<'POST /projects'>['projec
     history_retention_seconds: options.retention,
     pg_version: options.pgVersion === undefined ? undefined : pgVersion,
     pg_build: options.pgBuild,
+    store_passwords: options.storePasswords,
     branch: { role_name: options.role, database_name: options.database },
     default_endpoint_settings: options.cu,
     settings: settingsOf(options),
@@ -293,6 +330,6 @@ export async function restartActive(scope: ProjectScope, context: CliContext): P
   }
 }
 
-function libraryNames(text: string): string[] {
+function listOrNone(text: string): string[] {
   return text === 'none' ? [] : text.split(',').map((name) => name.trim());
 }

@@ -4,6 +4,7 @@ import type { Role } from '../../api/v2/roles.ts';
 import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import { branchCommand, type BranchOptions, openBranch } from '../client/branch-scope.ts';
 import { type CliContext, show } from '../client/context.ts';
+import { targetIn } from './connect.ts';
 import { waitFor } from './operations.ts';
 import { formatAgo, formatFields, formatTable } from '../../base/format.ts';
 import { withNewName } from '../client/new-name.ts';
@@ -71,17 +72,29 @@ export function rolesCommand(context: CliContext, ask: () => Ask = terminalAsk):
   const resetPassword = branchCommand(
     'reset-password',
     'set a new random password for a role and print it',
-    'roles reset-password ann',
+    'roles reset-password ann --branch dev',
   )
-    .argument('<role>', 'name of the role')
-    .action(async (name: string, options: BranchOptions) => {
+    .argument('[role]', 'name of the role (default: the owner of the database)')
+    .option(
+      '--database <name>',
+      'also print a connection string for this database (default without a role: the first database)',
+    )
+    .action(async (wanted: string | undefined, options: BranchOptions & { readonly database?: string }) => {
       const scope = await openBranch(context, options);
-      const { role, operations } = await scope.api.request(
-        'POST /projects/:project/branches/:branch/roles/:role/reset_password',
-        { ...scope.params, role: name },
-      );
+      // A role that is named alone gets no connection string, so the branch needs no database and no endpoint.
+      const isRoleOnly = wanted !== undefined && options.database === undefined;
+      const target = isRoleOnly ? undefined : await targetIn(scope, scope.branch, undefined, options);
+      const {
+        role,
+        operations,
+        connection_uri: uri,
+      } = await scope.api.request('POST /projects/:project/branches/:branch/roles/:role/reset_password', {
+        ...scope.params,
+        role: wanted ?? target!.roleName,
+        query: { database_name: target?.databaseName },
+      });
       for (const operation of operations) await waitFor(scope, operation, context);
-      show(context, options, role, () => describe(role));
+      show(context, options, { ...role, connection_uri: uri }, () => describe(role, uri));
     });
 
   return new Command('roles')
@@ -93,6 +106,10 @@ export function rolesCommand(context: CliContext, ask: () => Ask = terminalAsk):
     .addHelpText('after', '\nExample:\n  $ strata roles create ann');
 }
 
-function describe({ name, password }: Role): string {
-  return formatFields([['role', name], ...(password === undefined ? [] : [['password', password] as const])]);
+function describe({ name, password }: Role, uri?: string): string {
+  return formatFields([
+    ['role', name],
+    ...(password === undefined ? [] : [['password', password] as const]),
+    ...(uri === undefined ? [] : [['connection', uri] as const]),
+  ]);
 }

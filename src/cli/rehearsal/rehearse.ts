@@ -5,11 +5,10 @@ import { lookUpBranch } from '../../api/client/lookup.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { rehearse } from '../../library/rehearsal.ts';
-import { defaultParent } from '../branches/development-base.ts';
+import { findParent } from '../branches/development-base.ts';
 import { confirmOpening } from '../branches/restricted-rows.ts';
 import { terminalAsk } from '../client/ask.ts';
 import { type CliContext, openProject, projectCommand, type ProjectScope } from '../client/context.ts';
-import { findBranch } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
 import { catchSignals } from '../client/progress.ts';
 import { NOT_FOUND_EXIT_CODE, runUserProgram } from '../client/user-program.ts';
@@ -72,9 +71,7 @@ export function rehearseCommand(
         throw new CliError('put the program after "--": strata branches rehearse -- npm run migrate', 2);
       }
       const scope = await openProject(context, { ...options, output: options.output === 'json' ? 'json' : 'table' });
-      const parent = await (options.parent === undefined
-        ? defaultParent(context, scope)
-        : findBranch(scope.api, scope.project, options.parent));
+      const parent = await findParent(context, scope, options.parent);
       if (options.keepAs !== undefined) {
         const kept = (await lookUpBranch(scope.api, scope.project.id, options.keepAs)) ?? { name: options.keepAs };
         await confirmOpening(scope.project, parent, kept, options, terminalAsk);

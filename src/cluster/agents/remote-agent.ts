@@ -142,6 +142,8 @@ function remoteAdmin({ link, table }: RemoteAgentOptions): ComputeAdmin {
     analyzeMissing: async (id) => at(id).analyzeMissing(id),
     schema: async (id, database, signal) => at(id).schema(id, database, signal),
     tables: async (id, database) => at(id).tables(id, database),
+    findRow: async (id, ...request) => at(id).findRow(id, ...request),
+    testCondition: async (id, ...request) => at(id).testCondition(id, ...request),
     applyGrants: async (id, ...request) => at(id).applyGrants(id, ...request),
     summarizeTables: async (id, ...request) => at(id).summarizeTables(id, ...request),
     moveSequences: async (id, steps) => at(id).moveSequences(id, steps),

@@ -103,7 +103,8 @@ function describeKill({ endpointId, limit, atMs }: MemoryKill): Finding {
   return finding(
     `endpoint ${endpointId}`,
     `the kernel killed its compute ${outOfMemory(atMs, limit)}`,
-    `lower work_mem, process less data at once, or raise the size with "strata endpoints set ${endpointId} --cu SIZE"`,
+    `lower work_mem, process less data at once, or raise the size ` +
+      `with "strata endpoints update ${endpointId} --cu SIZE"`,
   );
 }
 

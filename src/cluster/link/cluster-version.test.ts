@@ -23,6 +23,7 @@ const SCHEMAS: Readonly<Record<number, number>> = {
   15: 52,
   16: 52,
   17: 54,
+  18: 55,
 };
 
 /**

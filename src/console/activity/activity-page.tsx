@@ -7,7 +7,7 @@ import { useState } from 'preact/hooks';
 import type { Project } from '../../api/v2/projects.ts';
 import { formatBytes } from '../../base/format.ts';
 import { usePlace } from '../navigation.ts';
-import { BranchChoice, useBranchDatabase } from '../parts/branch-database.tsx';
+import { DatabaseChoice, useBranchDatabase } from '../parts/branch-database.tsx';
 import { formatDuration } from '../format.ts';
 import { Command } from '../parts/command.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
@@ -68,7 +68,7 @@ export function ActivityPage({
     <div class="page wide">
       <h1>Activity</h1>
       <div class="toolbar">
-        <BranchChoice target={target} />
+        <DatabaseChoice target={target} />
         <button type="button" disabled={isFetching} onClick={() => void refetch()}>
           Refresh
         </button>

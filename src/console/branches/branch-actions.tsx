@@ -1,16 +1,16 @@
 /** Dialogs for the actions on a branch. Each dialog explains its effect. */
 import type { ComponentType } from 'preact';
 import { useState } from 'preact/hooks';
-import { useLocation } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
 import { allows, branchParams } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useAccess } from '../access.ts';
-import { api, queries } from '../api.ts';
+import { api } from '../api.ts';
 import { formatMoment } from '../format.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { TextField } from '../parts/field.tsx';
 import { useRestrictedRows } from '../parts/restricted-rows.tsx';
+import { CreateBranch, pointOf } from './create-branch.tsx';
 import { descendantsOf } from './tree-layout.ts';
 
 export interface ActionProps {
@@ -32,84 +32,12 @@ export const BRANCH_ACTIONS = {
   reset: ResetBranch,
   resetSchema: ResetSchema,
   rename: RenameBranch,
+  setDefault: SetDefault,
+  protect: ProtectBranch,
   delete: DeleteBranch,
 } as const satisfies Record<string, ComponentType<ActionProps>>;
 
 export type BranchAction = keyof typeof BRANCH_ACTIONS;
-
-/**
- * Formats the point in history that the user selected, an LSN or a time, as a CLI argument. Returns undefined if none
- * is selected.
- */
-function pointOf({ momentMs, lsn }: ActionProps): string | undefined {
-  return momentMs === undefined ? undefined : (lsn ?? new Date(momentMs).toISOString());
-}
-
-function CreateBranch(props: ActionProps) {
-  const { project, branch, momentMs, lsn, onClose } = props;
-  const [, navigate] = useLocation();
-  const [name, setName] = useState('');
-  const at = pointOf(props);
-  // Disjoint sequences default to off for a branch of a past state, which is meant to reproduce that state exactly.
-  const [wantsApart, setWantsApart] = useState(at === undefined);
-  const isSchemaOnly = !useAccess().canOnBranch('branch.copy', branch);
-  const isApart = wantsApart && allows(branch, 'disjoint_sequences') && !isSchemaOnly;
-  const restrictedRows = useRestrictedRows(branch, undefined);
-  const create = async () => {
-    const { branch: created } = await api.request('POST /projects/:project/branches', {
-      project: project.id,
-      body: {
-        branch: {
-          parent_id: branch.id,
-          ...restrictedRows.fields,
-          ...(isSchemaOnly ? { init_source: 'schema-only' } : { disjoint_sequences: isApart }),
-          ...(name === '' ? {} : { name }),
-          ...(at === undefined ? {} : { [lsn === undefined ? 'parent_timestamp' : 'parent_lsn']: at }),
-        },
-        endpoints: [{ type: 'read_write' }],
-      },
-    });
-    await queries.invalidateQueries({ queryKey: ['api'] });
-    navigate(`/${project.id}/branches/${created.id}`);
-  };
-  const words = ['branches', 'create', ...(name === '' ? [] : ['--name', name]), '--parent', branch.name];
-  return (
-    <Dialog
-      title={`Create branch from ${branch.name}`}
-      verb={isSchemaOnly ? 'Create schema-only branch' : 'Create branch'}
-      command={[
-        ...words,
-        ...(at === undefined ? [] : ['--at', at]),
-        ...(isApart ? ['--disjoint-sequences'] : []),
-        ...(isSchemaOnly ? ['--schema-only'] : []),
-        ...restrictedRows.words,
-      ]}
-      onConfirm={create}
-      onClose={onClose}
-    >
-      {isSchemaOnly ? (
-        <p>
-          {branch.name} is restricted, so the new branch gets its schema and roles, but no rows. Only a maintainer can
-          create a branch with its rows.
-        </p>
-      ) : (
-        <p>
-          The new branch starts with the data of {branch.name} as of{' '}
-          {momentMs === undefined ? 'now' : `${formatMoment(momentMs)}${lsn === undefined ? '' : ` (LSN ${lsn})`}`}. The
-          two branches share each page until one of them changes it (copy-on-write).
-        </p>
-      )}
-      <TextField label="Name" value={name} onChange={setName} placeholder="Generated if left empty" />
-      {allows(branch, 'disjoint_sequences') && !isSchemaOnly && (
-        <label class="check">
-          <input type="checkbox" checked={isApart} onChange={() => setWantsApart(!isApart)} /> Use disjoint sequence
-          ranges: sequences continue far ahead of those in {branch.name}, so new rows from both branches can be merged
-        </label>
-      )}
-      {restrictedRows.view}
-    </Dialog>
-  );
-}
 
 function RestoreBranch(props: ActionProps) {
   const { branch, branches, momentMs, lsn, sourceName: chosenName = '', onClose } = props;
@@ -233,6 +161,42 @@ function RenameBranch({ branch, onClose }: ActionProps) {
       onClose={onClose}
     >
       <TextField label="Name" value={name} onChange={setName} isRequired />
+    </Dialog>
+  );
+}
+
+function SetDefault({ branch, onClose }: ActionProps) {
+  return (
+    <Dialog
+      title={`Set ${branch.name} as the default branch`}
+      verb="Set as default"
+      command={['branches', 'set-default', branch.name]}
+      onConfirm={() => api.request('POST /projects/:project/branches/:branch/set_as_default', branchParams(branch))}
+      onClose={onClose}
+    >
+      <p>Commands that name no branch then use {branch.name}.</p>
+    </Dialog>
+  );
+}
+
+function ProtectBranch({ branch, onClose }: ActionProps) {
+  // `branch` is updated before the request returns, which must not switch the dialog to the opposite action.
+  const [protects] = useState(!branch.protected);
+  const verb = protects ? 'Protect' : 'Unprotect';
+  const input = { ...branchParams(branch), body: { branch: { protected: protects } } };
+  return (
+    <Dialog
+      title={`${verb} ${branch.name}`}
+      isDangerous={!protects}
+      command={['branches', verb.toLowerCase(), branch.name]}
+      onConfirm={() => api.request('PATCH /projects/:project/branches/:branch', input)}
+      {...{ verb, onClose }}
+    >
+      <p>
+        {protects
+          ? `Nobody can then delete ${branch.name} or its project, and the console’s editors are locked for it.`
+          : `Protection then no longer prevents the deletion of ${branch.name}, or locks the console’s editors.`}
+      </p>
     </Dialog>
   );
 }

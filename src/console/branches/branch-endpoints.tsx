@@ -160,8 +160,9 @@ function EndpointSettings({ endpoint, onClose }: EndpointSettingsProps) {
   const changes = [...changed.map(([name, value]) => `${name}=${value}`), ...gone];
   const sizeChange = size === sizeBefore ? [] : ['--cu', size === '' ? 'none' : size];
   const seconds = isNever ? NEVER : minutes === '' ? PLATFORM_DEFAULT : Math.round(Number(minutes) * 60);
-  // Show a CLI command only if the suspend timeout is unchanged, because the CLI cannot change it.
-  const hasCommand = seconds === before && changes.length + sizeChange.length > 0;
+  const timeoutChange =
+    seconds === before ? [] : ['--suspend-timeout', seconds === PLATFORM_DEFAULT ? 'default' : String(seconds)];
+  const words = [...changes, ...sizeChange, ...timeoutChange];
   const save = () =>
     api.request('PATCH /projects/:project/endpoints/:endpoint', {
       project: endpoint.project_id,
@@ -178,7 +179,7 @@ function EndpointSettings({ endpoint, onClose }: EndpointSettingsProps) {
     <Dialog
       title={`Settings for ${id}`}
       verb="Save"
-      {...(hasCommand ? { command: ['endpoints', 'set', id, ...changes, ...sizeChange] } : {})}
+      {...(words.length > 0 ? { command: ['endpoints', 'update', id, ...words] } : {})}
       onConfirm={async () => save()}
       onClose={onClose}
     >

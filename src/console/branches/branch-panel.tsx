@@ -1,17 +1,17 @@
-/** Panel with one branch's details, storage usage, connection information and actions. */
+/** The panel of one branch: the daily actions and the connection string first, then its past, details and upkeep. */
 import { useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
 import type { Action as PolicyAction } from '../../api/access/policy.ts';
 import type { Branch } from '../../api/v2/branches.ts';
-import { allows, branchParams } from '../../api/v2/client-helpers.ts';
+import { allows } from '../../api/v2/client-helpers.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
 import { useAccess } from '../access.ts';
-import { api } from '../api.ts';
 import { ConnectPanel } from '../connect/connect-panel.tsx';
 import { formatMoment } from '../format.ts';
 import { MomentField } from '../parts/field.tsx';
+import { RunningJobs } from '../parts/jobs.tsx';
 import { MaskedAge, maskedAncestor, useMasking } from '../parts/masking.tsx';
 import { Failure } from '../parts/notice.tsx';
 import { useShards } from '../parts/sharding.ts';
@@ -37,32 +37,121 @@ interface BranchPanelProps {
 }
 
 export function BranchPanel({ project, branch, branches, endpoints, momentMs, onMoment, importing }: BranchPanelProps) {
-  const [action, setAction] = useState<BranchAction>();
+  const [isCreating, setIsCreating] = useState(false);
+  const shardCount = useShards(project.id, branch.id).data?.shards.length ?? 0;
+  const ownEndpoints = endpoints?.filter(({ shard }) => shard === undefined) ?? [];
+  const { canOnBranch } = useAccess();
+  const mayConnect = canOnBranch('branch.connect', branch) && allows(branch, 'connect');
+  const common = { project, branch, branches };
+  return (
+    <section class="panel" aria-label={`Branch ${branch.name}`}>
+      <h2>{branch.name}</h2>
+      <div class="buttons branch-actions">
+        {canOnBranch('branch.create', branch) && (
+          <button type="button" class="primary" onClick={() => setIsCreating(true)}>
+            New branch
+          </button>
+        )}
+        {mayConnect && (
+          <Link href={`/${project.id}/sql/${branch.id}`} class="button">
+            Run SQL
+          </Link>
+        )}
+        {canOnBranch('schema.read', branch) && (
+          <Link href={`/${project.id}/compare/${branch.id}`} class="button">
+            Compare
+          </Link>
+        )}
+        <MergeLink branch={branch} branches={branches} />
+      </div>
+      <RunningJobs matches={(job) => job.branch_id === branch.id && job.kind !== 'dump_import'} />
+      {ownEndpoints.length > 0 && mayConnect && (
+        <>
+          <h3>Connect</h3>
+          <ConnectPanel project={project} branchId={branch.id} endpoints={ownEndpoints} />
+        </>
+      )}
+      <PointInTime {...common} {...{ momentMs, onMoment }} />
+      {branch.follow_method !== undefined && <FollowStatus projectId={project.id} />}
+      <Details {...common} shardCount={shardCount} />
+      {endpoints !== undefined && <BranchEndpoints {...{ project, branch, endpoints }} isSharded={shardCount > 0} />}
+      <Upkeep {...common} importing={importing} />
+      {isCreating && <BRANCH_ACTIONS.create {...common} momentMs={undefined} onClose={() => setIsCreating(false)} />}
+    </section>
+  );
+}
+
+type PartProps<Name extends keyof BranchPanelProps = never> = Pick<
+  BranchPanelProps,
+  'project' | 'branch' | 'branches' | Name
+>;
+
+function PointInTime({ project, branch, branches, momentMs, onMoment }: PartProps<'momentMs' | 'onMoment'>) {
+  const [action, setAction] = useState<'create' | 'restore'>();
   const [error, setError] = useState<unknown>();
   const [exact, setExact] = useState<{ readonly momentMs: number | undefined; readonly lsn: string | undefined }>();
   const lsn = exact?.momentMs === momentMs ? exact?.lsn : undefined;
   const Action = action === undefined ? undefined : BRANCH_ACTIONS[action];
-  const sizes = useBranchStorage(project.id, branch.id);
-  const shardCount = useShards(project.id, branch.id).data?.shards.length ?? 0;
-  const isSharded = shardCount > 0;
-  const ownEndpoints = endpoints?.filter(({ shard }) => shard === undefined) ?? [];
-  const parent = branches.find(({ id }) => id === branch.parent_id);
-  const { canOnProject, canOnBranch } = useAccess();
-  const may = (wanted: PolicyAction) => canOnBranch(wanted, branch);
-  const isFollowed = branch.follow_method !== undefined;
-  const mayConnect = may('branch.connect') && allows(branch, 'connect');
-  const mayRestore = may('branch.manage') && allows(branch, 'restore');
-  const restriction = useRestriction(project, branch);
-  const followEnding = useFollowEnding(branch);
-  const masking = useMasking(maskedAncestor(branch, branches));
-  const tryTo = (work: Promise<unknown>) => {
-    setError(undefined);
-    work.catch(setError);
-  };
-  const sqlPath = `/${project.id}/sql/${branch.id}${momentMs === undefined ? '' : `/${momentMs}`}`;
+  const { canOnBranch } = useAccess();
+  const mayAtPoint = (wanted: PolicyAction) => momentMs !== undefined && canOnBranch(wanted, branch);
   return (
-    <section class="panel" aria-label={`Branch ${branch.name}`}>
-      <h2>{branch.name}</h2>
+    <>
+      <h3>Time travel</h3>
+      <MomentField
+        label="Point in time"
+        momentMs={momentMs}
+        onChange={onMoment}
+        hint="Enter a time, or click the branch’s timeline."
+      />
+      {allows(branch, 'use_lsn') && (
+        <LsnField
+          {...{ branch, momentMs, lsn }}
+          onChange={(chosenMs, chosenLsn) => {
+            setError(undefined);
+            setExact({ momentMs: chosenMs, lsn: chosenLsn });
+            onMoment(chosenMs);
+          }}
+          onError={setError}
+        />
+      )}
+      <div class="buttons branch-actions minor">
+        {mayAtPoint('branch.create') && (
+          <button type="button" class="primary" onClick={() => setAction('create')}>
+            Branch from this point
+          </button>
+        )}
+        {mayAtPoint('branch.connect') && (
+          <Link href={`/${project.id}/sql/${branch.id}/${momentMs}`} class="button">
+            Query this point
+          </Link>
+        )}
+        {mayAtPoint('schema.read') && (
+          <Link href={`/${project.id}/compare/${branch.id}/${momentMs}`} class="button">
+            Compare with current
+          </Link>
+        )}
+        {canOnBranch('branch.manage', branch) && allows(branch, 'restore') && (
+          <button type="button" onClick={() => setAction('restore')}>
+            Restore…
+          </button>
+        )}
+      </div>
+      {error !== undefined && <Failure error={error} />}
+      {Action !== undefined && (
+        <Action {...{ project, branch, branches, momentMs, lsn }} onClose={() => setAction(undefined)} />
+      )}
+    </>
+  );
+}
+
+function Details({ project, branch, branches, shardCount }: PartProps & { readonly shardCount: number }) {
+  const sizes = useBranchStorage(project.id, branch.id);
+  const isSharded = shardCount > 0;
+  const parent = branches.find(({ id }) => id === branch.parent_id);
+  const masking = useMasking(maskedAncestor(branch, branches));
+  return (
+    <>
+      <h3>Details</h3>
       <dl>
         {branch.restricted && (
           <>
@@ -128,54 +217,23 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
           </>
         )}
       </dl>
-      {isFollowed && <FollowStatus projectId={project.id} />}
-      <MomentField
-        label="Point in time"
-        momentMs={momentMs}
-        onChange={onMoment}
-        hint="Enter a time or click the branch’s timeline. Leave empty for the current state."
-      />
-      {allows(branch, 'use_lsn') && (
-        <LsnField
-          {...{ branch, momentMs, lsn }}
-          onChange={(chosenMs, chosenLsn) => {
-            setError(undefined);
-            setExact({ momentMs: chosenMs, lsn: chosenLsn });
-            onMoment(chosenMs);
-          }}
-          onError={setError}
-        />
-      )}
-      <div class="buttons">
-        {may('branch.create') && (
-          <button type="button" class="primary" onClick={() => setAction('create')}>
-            {momentMs === undefined ? 'New branch' : 'Branch from this point'}
-          </button>
-        )}
-        {(momentMs === undefined ? mayConnect : may('branch.connect')) && (
-          <Link href={sqlPath} class="button">
-            {momentMs === undefined ? 'Run SQL' : 'Query this point'}
-          </Link>
-        )}
-        {momentMs === undefined && mayConnect && (
-          <Link href={`/${project.id}/tables/${branch.id}`} class="button">
-            Tables
-          </Link>
-        )}
-        {may('schema.read') && (
-          <Link
-            href={`/${project.id}/compare/${branch.id}${momentMs === undefined ? '' : `/${momentMs}`}`}
-            class="button"
-          >
-            {momentMs === undefined ? 'Compare' : 'Compare with current'}
-          </Link>
-        )}
-        {momentMs === undefined && <MergeLink branch={branch} branches={branches} />}
-        {mayRestore && (
-          <button type="button" onClick={() => setAction('restore')}>
-            Restore…
-          </button>
-        )}
+    </>
+  );
+}
+
+function Upkeep({ project, branch, branches, importing }: PartProps<'importing'>) {
+  const [action, setAction] = useState<BranchAction>();
+  const Action = action === undefined ? undefined : BRANCH_ACTIONS[action];
+  const parent = branches.find(({ id }) => id === branch.parent_id);
+  const { canOnProject, canOnBranch } = useAccess();
+  const may = (wanted: PolicyAction) => canOnBranch(wanted, branch);
+  const mayRestore = may('branch.manage') && allows(branch, 'restore');
+  const restriction = useRestriction(project, branch);
+  const followEnding = useFollowEnding(branch);
+  return (
+    <>
+      {may('branch.manage') && <h3>Manage</h3>}
+      <div class="buttons branch-actions minor">
         {parent !== undefined && mayRestore && canOnBranch('branch.copy', parent) && (
           <button type="button" onClick={() => setAction('reset')}>
             Reset from parent…
@@ -197,28 +255,13 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
           </button>
         )}
         {!branch.default && allows(branch, 'set_default') && canOnProject('project.manage', project.id) && (
-          <button
-            type="button"
-            onClick={() =>
-              tryTo(api.request('POST /projects/:project/branches/:branch/set_as_default', branchParams(branch)))
-            }
-          >
-            Set as default
+          <button type="button" onClick={() => setAction('setDefault')}>
+            Set as default…
           </button>
         )}
         {may('branch.protect') && allows(branch, 'protect') && !(branch.restricted && branch.protected) && (
-          <button
-            type="button"
-            onClick={() =>
-              tryTo(
-                api.request('PATCH /projects/:project/branches/:branch', {
-                  ...branchParams(branch),
-                  body: { branch: { protected: !branch.protected } },
-                }),
-              )
-            }
-          >
-            {branch.protected ? 'Unprotect' : 'Protect'}
+          <button type="button" onClick={() => setAction('protect')}>
+            {branch.protected ? 'Unprotect…' : 'Protect…'}
           </button>
         )}
         {restriction.button}
@@ -229,20 +272,12 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
           </button>
         )}
       </div>
-      {error !== undefined && <Failure error={error} />}
       {restriction.view}
       {followEnding.view}
       {importing.view}
-      {endpoints !== undefined && <BranchEndpoints {...{ project, branch, endpoints, isSharded }} />}
-      {ownEndpoints.length > 0 && mayConnect && (
-        <>
-          <h3>Connect</h3>
-          <ConnectPanel project={project} branchId={branch.id} endpoints={ownEndpoints} />
-        </>
-      )}
       {Action !== undefined && (
-        <Action {...{ project, branch, branches, momentMs, lsn }} onClose={() => setAction(undefined)} />
+        <Action {...{ project, branch, branches }} momentMs={undefined} onClose={() => setAction(undefined)} />
       )}
-    </section>
+    </>
   );
 }

@@ -206,7 +206,13 @@ function TreeLine({ row, topPx, axis, momentMs, isSelected, onSelect, onToggle, 
         )}
         <span
           class={isAwake ? 'dot awake' : 'dot'}
-          title={isAwake ? 'Active' : 'Suspended: starts on the next connection'}
+          title={
+            isAwake
+              ? 'Active'
+              : branch.follow_method
+                ? 'Follows its source'
+                : 'Suspended: starts on the next connection'
+          }
         />
       </div>
       {/* The branch's line on the time axis responds only to the pointer. Keyboard users select a time with the

@@ -1,4 +1,4 @@
-/** Ends following: by a cutover, or by `unfollow`. */
+/** Ends following by a cutover or by `follow stop`, or starts it again with a new copy. */
 import { useQuery } from '@tanstack/preact-query';
 import { useEffect, useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
@@ -26,26 +26,35 @@ interface EndingProps {
   readonly onClose: () => void;
 }
 
+const DIALOGS = { cutover: CutoverDialog, unfollow: UnfollowDialog, copy: CopyDialog };
+
 /**
  * The buttons and dialogs that end following. The view stays after following has ended, to show what Strata could not
  * drop in the source, and the roles' connection strings.
  */
 export function useFollowEnding(branch: Branch) {
-  const [kind, setKind] = useState<'cutover' | 'unfollow'>();
+  const [kind, setKind] = useState<keyof typeof DIALOGS>();
   const [{ left_in_source: left, logins, warnings }, setOutcome] = useState<Outcome>({ left_in_source: [] });
   const isOffered = useAccess().can('platform.manage') && branch.follow_method !== undefined;
   const follow = useFollow(branch.project_id, isOffered);
-  const Ending = kind === 'cutover' ? CutoverDialog : UnfollowDialog;
-  const buttons = isOffered && follow?.copied_at !== undefined && (
+  const Ending = kind && DIALOGS[kind];
+  const buttons = isOffered && follow !== undefined && (
     <>
+      {follow.state === 'stopped' && (
+        <button type="button" onClick={() => setKind('copy')}>
+          Copy again…
+        </button>
+      )}
       {follow.state === 'following' && (
         <button type="button" onClick={() => setKind('cutover')}>
           Cut over…
         </button>
       )}
-      <button type="button" onClick={() => setKind('unfollow')}>
-        Stop following…
-      </button>
+      {follow.copied_at !== undefined && (
+        <button type="button" onClick={() => setKind('unfollow')}>
+          Stop following…
+        </button>
+      )}
     </>
   );
   const view = (
@@ -71,7 +80,7 @@ export function useFollowEnding(branch: Branch) {
           ))}
         </section>
       )}
-      {kind !== undefined && follow !== undefined && (
+      {Ending !== undefined && follow !== undefined && (
         <Ending follow={follow} onEnded={setOutcome} onClose={() => setKind(undefined)} />
       )}
     </>
@@ -160,7 +169,7 @@ function UnfollowDialog({ follow, onEnded, onClose }: EndingProps) {
       title={`Stop following ${source}`}
       verb="Stop following"
       isDangerous
-      command={['unfollow', name]}
+      command={['follow', 'stop', name]}
       onConfirm={stop}
       onClose={onClose}
     >
@@ -168,6 +177,22 @@ function UnfollowDialog({ follow, onEnded, onClose }: EndingProps) {
         The branch keeps what it has received, and becomes writable. This cannot be undone. Nothing is verified: to move
         a database, cut over instead.
       </p>
+    </Dialog>
+  );
+}
+
+function CopyDialog({ follow, onEnded, onClose }: EndingProps) {
+  const { project_id: project, project_name: name, source } = follow;
+  const copy = async () => onEnded(await api.request('POST /projects/:project/follow/copy', { project, body: {} }));
+  return (
+    <Dialog
+      title={`Copy ${source} again`}
+      verb="Copy"
+      command={['follow', 'copy', name]}
+      onConfirm={copy}
+      onClose={onClose}
+    >
+      <p>Strata reads the whole source again. Child branches stay, and the previous copy becomes a backup branch.</p>
     </Dialog>
   );
 }

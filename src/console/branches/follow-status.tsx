@@ -1,5 +1,6 @@
 /** Shows how far a followed branch is behind its source, and how much WAL the source keeps for it. */
 import { useQuery } from '@tanstack/preact-query';
+import { Link } from 'wouter-preact';
 import type { Follow } from '../../api/v2/follow/follows.ts';
 import { formatBytes } from '../../base/format.ts';
 import { api } from '../api.ts';
@@ -29,7 +30,7 @@ export function FollowStatus({ projectId }: { readonly projectId: string }) {
   const fields = [
     ['Source', source],
     ['Method', method],
-    ['State', stateOf(follow)],
+    ['State', describeFollowState(follow)],
     ['Lag', lag === undefined ? undefined : formatDuration(lag * 1000)],
     ['Retained WAL', retained === undefined ? undefined : `${formatBytes(retained)} in the source`],
     ['Slot limit', safe === undefined ? undefined : `${formatBytes(safe)} more can be retained`],
@@ -49,6 +50,7 @@ export function FollowStatus({ projectId }: { readonly projectId: string }) {
           </>
         ))}
       </dl>
+      <Link href={`/${projectId}/monitoring/${follow.branch_id}`}>Lag over time</Link>
       {follow.error !== undefined && <Failure error={follow.error} />}
       {follow.notes.map((note) => (
         <p key={note} class="quiet">
@@ -60,7 +62,7 @@ export function FollowStatus({ projectId }: { readonly projectId: string }) {
   );
 }
 
-function stateOf({ state, copy, failing_since: failingSince }: Follow): string {
+export function describeFollowState({ state, copy, failing_since: failingSince }: Follow): string {
   if (state === 'stopped') return 'Stopped; it needs a new copy';
   if (failingSince !== undefined) return 'Interrupted; retrying';
   if (state !== 'copying') return state === 'following' ? 'Following' : 'Ended';

@@ -12,7 +12,7 @@ import { useAccess } from '../access.ts';
 import { BRANCH_ACTIONS } from '../branches/branch-actions.tsx';
 import { useBranchPairs } from '../branches/merge-link.tsx';
 import { usePlace } from '../navigation.ts';
-import { BranchChoice, branchOptions, useBranchDatabase } from '../parts/branch-database.tsx';
+import { DatabaseChoice, branchOptions, useBranchDatabase } from '../parts/branch-database.tsx';
 import { formatMoment } from '../format.ts';
 import { Command } from '../parts/command.tsx';
 import { Choice, MomentField } from '../parts/field.tsx';
@@ -43,7 +43,7 @@ export function ComparePage({ project, branchId, baseText }: ComparePageProps) {
     return (
       <div class="page wide">
         <div class="toolbar">
-          <BranchChoice target={target} />
+          <DatabaseChoice target={target} />
         </div>
         <Failure error={target.error} />
       </div>
@@ -59,7 +59,7 @@ export function ComparePage({ project, branchId, baseText }: ComparePageProps) {
         Compare {branch.name} with {base?.kind === 'branch' ? base.branch.name : 'an earlier point in time'}
       </h1>
       <div class="toolbar">
-        <BranchChoice target={target} />
+        <DatabaseChoice target={target} />
         <Choice
           label="Compare with"
           value={base?.kind === 'branch' ? base.branch.id : ITSELF}
@@ -185,7 +185,7 @@ function Comparison({ project, branch, branches, base, database, role }: Compari
           'schema-diff',
           branch.name,
           ...other,
-          ...(at === undefined ? [] : ['--at', at]),
+          ...(at === undefined ? [] : ['--from', at]),
           '--database',
           database,
         ]}

@@ -9,7 +9,7 @@ import type { Role } from '../../api/v2/roles.ts';
 import { formatBytes } from '../../base/format.ts';
 import { useAccess } from '../access.ts';
 import { useApi } from '../api.ts';
-import { BranchChoice, useBranchDatabase } from '../parts/branch-database.tsx';
+import { useBranchDatabase } from '../parts/branch-database.tsx';
 import { Command, CopyButton } from '../parts/command.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { DATABASE_ACTIONS, type DatabaseAction } from './database-actions.tsx';
@@ -32,10 +32,7 @@ export function DatabasesPage({ project, branchId }: DatabasesPageProps) {
   const error = target.error ?? listed.error;
   return (
     <div class="page">
-      <div class="toolbar">
-        <h1>Databases and roles</h1>
-        <BranchChoice target={target} isOfAllDatabases />
-      </div>
+      <h1>Databases and roles</h1>
       {error !== null && <Failure error={error} />}
       {(branch === undefined || roles === undefined) && error === null && <Loading />}
       {branch !== undefined && roles !== undefined && (

@@ -9,8 +9,11 @@ import type { Project } from '../../api/v2/projects.ts';
 import { useAccess } from '../access.ts';
 import { api, useApi } from '../api.ts';
 import { Command } from '../parts/command.tsx';
+import { Dialog } from '../parts/dialog.tsx';
+import { RunningJobs } from '../parts/jobs.tsx';
 import { MaskedAge, useMasking } from '../parts/masking.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
+import { IntervalChoice, intervalWord } from './refresh-schedule.tsx';
 
 const TABLES_SHOWN = 50;
 
@@ -28,7 +31,7 @@ export function MasksPage({ project, branchId }: MasksPageProps) {
     return error === null ? <Loading /> : <Failure error={error} />;
   return (
     <Empty>
-      This is not a masked branch. <Link href={`/${project.id}/branches`}>All branches</Link>
+      This is not a masked branch. <Link href={`/${project.id}/masking`}>Masked branches</Link>
     </Empty>
   );
 }
@@ -38,6 +41,7 @@ function BranchMasks({ branch, masking }: { readonly branch: Branch; readonly ma
   const { canOnBranch } = useAccess();
   const [search, setSearch] = useState('');
   const [failure, setFailure] = useState<unknown>();
+  const [isScheduling, setIsScheduling] = useState(false);
   const isBusy = masking.state === 'copying' || masking.state === 'refreshing';
   const hasSample = branch.current_state === 'ready' && canOnBranch('rows.read', branch);
   // Reload the sample only after a refresh of the masked branch. Reading it starts a compute, so reloading it on every
@@ -59,14 +63,26 @@ function BranchMasks({ branch, masking }: { readonly branch: Branch; readonly ma
       <div class="toolbar">
         <h1>Masks of {branch.name}</h1>
         {canOnBranch('masks.manage', branch) && (
-          <button type="button" disabled={isBusy} onClick={refresh}>
-            Refresh
-          </button>
+          <>
+            {masking.source_branch_id !== undefined && (
+              <Link href={`/${branch.project_id}/rules/${branch.id}`} class="button">
+                Change the rules…
+              </Link>
+            )}
+            <button type="button" onClick={() => setIsScheduling(true)}>
+              Schedule…
+            </button>
+            <button type="button" disabled={isBusy} onClick={refresh}>
+              Refresh
+            </button>
+          </>
         )}
       </div>
       <p>
         <MaskedAge masking={masking} />
       </p>
+      <RunningJobs matches={(job) => job.branch_id === branch.id} />
+      {isScheduling && <ScheduleDialog {...{ branch, masking }} onClose={() => setIsScheduling(false)} />}
       {problem !== undefined && <Failure error={problem} />}
       <Command words={['branches', 'refresh', branch.name]} />
       {error !== null && <Failure error={error} />}
@@ -89,6 +105,33 @@ function BranchMasks({ branch, masking }: { readonly branch: Branch; readonly ma
         </>
       )}
     </div>
+  );
+}
+
+interface ScheduleDialogProps {
+  readonly branch: Branch;
+  readonly masking: Masking;
+  readonly onClose: () => void;
+}
+
+function ScheduleDialog({ branch, masking, onClose }: ScheduleDialogProps) {
+  const [seconds, setSeconds] = useState(masking.refresh_interval_seconds);
+  const input = { ...branchParams(branch), body: { refresh_interval_seconds: seconds } };
+  return (
+    <Dialog
+      title={`Refreshes of ${branch.name}`}
+      verb="Save"
+      command={[
+        'masks',
+        'schedule',
+        branch.name,
+        ...(seconds === null ? ['--never'] : ['--every', intervalWord(seconds)]),
+      ]}
+      onConfirm={() => api.request('PATCH /projects/:project/branches/:branch/masks', input)}
+      onClose={onClose}
+    >
+      <IntervalChoice seconds={seconds} onChange={setSeconds} />
+    </Dialog>
   );
 }
 

@@ -7,6 +7,7 @@ import { useApi } from '../api.ts';
 import { defaultTarget, useBranchPairs } from '../branches/merge-link.tsx';
 import { branchOptions } from '../parts/branch-database.tsx';
 import { Choice } from '../parts/field.tsx';
+import { RunningJobs } from '../parts/jobs.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { MergeReview } from './merge-review.tsx';
 import { RequestForm } from './request-form.tsx';
@@ -73,6 +74,7 @@ export function MergePage({ project, sourceId, targetId, isUndo }: MergePageProp
           )}
         </div>
       )}
+      <RunningJobs matches={(job) => target !== undefined && job.branch_id === target.id} />
       {target === undefined ? (
         <Empty>
           {others.length === 0

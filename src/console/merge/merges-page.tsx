@@ -37,7 +37,7 @@ export function MergesPage({ project, branchId }: MergesPageProps) {
       <div class="toolbar">
         <h1>Merges</h1>
         <Choice
-          label="Branch"
+          label="From or into"
           value={branch?.id ?? ''}
           options={[['', 'All branches'], ...branchOptions(list.data.branches)]}
           onChange={(id) => navigate(`/${project.id}/merges${id === '' ? '' : `/${id}`}`, { replace: true })}

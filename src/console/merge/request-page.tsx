@@ -9,6 +9,7 @@ import { api, useApi } from '../api.ts';
 import { formatMoment } from '../format.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { TextField } from '../parts/field.tsx';
+import { RunningJobs } from '../parts/jobs.tsx';
 import { Failure, Loading } from '../parts/notice.tsx';
 import { Attachments, attachmentsKey, EditAttachments } from './attachments.tsx';
 import { MergeReview } from './merge-review.tsx';
@@ -88,6 +89,7 @@ function Request({ project, request, branches }: RequestProps & { readonly branc
           new review.
         </p>
       )}
+      {status === 'merging' && <RunningJobs matches={(job) => job.branch_id === request.branch_id} />}
       <Attachments request={request} />
       {mayEdit && !mayApprove && target !== undefined && (
         <OwnChange key={request.script?.sha256} {...{ source, target, number }} />

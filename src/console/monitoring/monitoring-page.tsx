@@ -4,8 +4,7 @@
  */
 import { useQuery } from '@tanstack/preact-query';
 import { useMemo, useState } from 'preact/hooks';
-import { Link, useLocation } from 'wouter-preact';
-import { encodeRequest } from '../../api/client/api-client.ts';
+import { Link } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
 import { allows } from '../../api/v2/client-helpers.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
@@ -13,8 +12,7 @@ import type { Project } from '../../api/v2/projects.ts';
 import type { StorageHistory } from '../../api/v2/storage.ts';
 import { useAccess } from '../access.ts';
 import { api, useApi } from '../api.ts';
-import { branchOptions } from '../parts/branch-database.tsx';
-import { ApiCommand } from '../parts/command.tsx';
+import { Command } from '../parts/command.tsx';
 import { Choice } from '../parts/field.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { endpointsOf, shardNameOf } from '../parts/sharding.ts';
@@ -32,6 +30,8 @@ import {
 } from './samples.ts';
 
 const CHARTS: readonly { title: string; unit: Unit; figures: Partial<Record<SampleField, string>> }[] = [
+  { title: 'Lag behind the source', unit: 'seconds', figures: { follow_lag_seconds: '' } },
+  { title: 'WAL retained in the source', unit: 'bytes', figures: { retained_wal_bytes: '' } },
   { title: 'Connections', unit: 'count', figures: { connections: 'Postgres', pooled_clients: 'Pooler clients' } },
   { title: 'Transactions', unit: 'perSecond', figures: { transactions_per_second: '' } },
   {
@@ -54,7 +54,6 @@ interface MonitoringPageProps {
 }
 
 export function MonitoringPage({ project, branchId }: MonitoringPageProps) {
-  const [, navigate] = useLocation();
   const [period, setPeriod] = useState<Period>('hour');
   const [momentMs, choose] = useState<number>();
   const { data, error } = useApi('GET /projects/:project/branches', { project: project.id, query: { limit: 10000 } });
@@ -69,19 +68,15 @@ export function MonitoringPage({ project, branchId }: MonitoringPageProps) {
     (each.type === 'read_write' ? '' : ' (read replica)');
   const endpoint = all.find(({ id }) => id === wanted) ?? all.find(({ type }) => type === 'read_write') ?? all[0];
   const samples = useSamples(endpoint, period);
-  const problem = error ?? endpoints.error ?? samples.error;
+  const isFollowed = branch?.follow_method !== undefined;
+  const lag = useSamples(isFollowed ? branch : undefined, period);
+  const problem = error ?? endpoints.error ?? samples.error ?? lag.error;
   const moment = { momentMs, choose };
   const { canOnBranch } = useAccess();
   return (
     <div class="page wide">
       <div class="toolbar">
         <h1>Monitoring</h1>
-        <Choice
-          label="Branch"
-          value={branch?.id ?? ''}
-          options={branchOptions(branches)}
-          onChange={(id) => navigate(`/${project.id}/monitoring/${id}`)}
-        />
         {endpoint !== undefined && all.length > 1 && (
           <Choice
             label="Endpoint"
@@ -98,14 +93,17 @@ export function MonitoringPage({ project, branchId }: MonitoringPageProps) {
         />
       </div>
       {problem !== null && <Failure error={problem} />}
-      {endpoint !== undefined && endpoint.current_state === 'idle' && (
+      {isFollowed && lag.data?.series.size === 0 && <Empty>No data yet. The lag appears after the first copy.</Empty>}
+      {!isFollowed && endpoint?.current_state === 'idle' && (
         <p class="quiet">
           The endpoint is suspended. It starts on the next connection. Gaps in the charts show when it was suspended.
         </p>
       )}
-      {endpoints.data !== undefined && endpoint === undefined && <Empty>This branch has no endpoint.</Empty>}
+      {!isFollowed && endpoints.data !== undefined && endpoint === undefined && (
+        <Empty>This branch has no endpoint.</Empty>
+      )}
       {endpoint !== undefined && samples.data === undefined && problem === null && <Loading />}
-      {samples.data?.series.size === 0 && (
+      {!isFollowed && samples.data?.series.size === 0 && (
         <Empty>
           {endpoint?.current_state === 'idle'
             ? 'No data. The endpoint was suspended for this entire time range.'
@@ -113,19 +111,14 @@ export function MonitoringPage({ project, branchId }: MonitoringPageProps) {
         </Empty>
       )}
       <div class="charts">
-        {samples.data !== undefined && samples.data.series.size > 0 && (
-          <EndpointCharts data={samples.data} moment={moment} />
+        {[lag.data, samples.data].map(
+          (each, index) => each?.series.has('') && <SampleCharts key={index} data={each} moment={moment} />,
         )}
         <StorageChart {...{ project, branches, period, moment }} />
       </div>
-      {endpoint !== undefined && (
-        <ApiCommand
-          request={encodeRequest('GET /projects/:project/endpoints/:endpoint/metrics', {
-            project: project.id,
-            endpoint: endpoint.id,
-            query: { period },
-          })}
-        />
+      {isFollowed && <Command words={['follow', 'status', project.name]} />}
+      {endpoint !== undefined && !isFollowed && (
+        <Command words={['endpoints', 'metrics', endpoint.id, '--period', period]} />
       )}
       {branch !== undefined && canOnBranch('branch.connect', branch) && allows(branch, 'connect') && (
         <p class="quiet">
@@ -136,12 +129,12 @@ export function MonitoringPage({ project, branchId }: MonitoringPageProps) {
   );
 }
 
-interface EndpointChartsProps {
+interface SampleChartsProps {
   readonly data: Samples;
   readonly moment: ChosenMoment;
 }
 
-function EndpointCharts({ data, moment }: EndpointChartsProps) {
+function SampleCharts({ data, moment }: SampleChartsProps) {
   const samples = data.series.get('')!;
   const charts = useMemo(
     () =>
@@ -151,7 +144,7 @@ function EndpointCharts({ data, moment }: EndpointChartsProps) {
       })).filter(({ lines }) => lines.some(({ points }) => points.some(([, value]) => value !== null))),
     [samples],
   );
-  const span = useMemo(() => spanOf(data, samples), [data]);
+  const span = useMemo(() => spanOf(data), [data]);
   return charts.map((chart) => <Chart key={chart.title} {...chart} span={span} moment={moment} />);
 }
 
@@ -162,7 +155,7 @@ interface StorageChartProps {
   readonly moment: ChosenMoment;
 }
 
-/** Charts storage per branch. Samples are hourly, so the chart always covers at least a day. */
+/** Charts storage per branch. Each sample is drawn as a level line over its hour. */
 function StorageChart({ project, branches, period, moment }: StorageChartProps) {
   const { data, error } = useQuery({
     queryKey: ['samples', 'storage', project.id],
@@ -172,6 +165,7 @@ function StorageChart({ project, branches, period, moment }: StorageChartProps) 
     },
   });
   const lines = useMemo(() => {
+    const fromMs = (data?.atMs ?? 0) - PERIOD_MS[period];
     const names = new Map(branches.map(({ id, name }) => [id, name]));
     const size = ({ samples }: StorageHistory['branches'][number]) => samples.at(-1)?.stored_bytes ?? 0;
     return (data?.branches ?? [])
@@ -181,14 +175,13 @@ function StorageChart({ project, branches, period, moment }: StorageChartProps) 
       .map(({ branch_id, samples }): Line => ({
         name: names.get(branch_id)!,
         points: samples.flatMap(({ at, stored_bytes: bytes }) => {
-          const startMs = Date.parse(at);
-          return [[startMs, bytes] as const, [Math.min(startMs + HOUR_MS - 1, data!.atMs), bytes] as const];
+          const endMs = Math.min(Date.parse(at) + HOUR_MS - 1, data!.atMs);
+          return endMs < fromMs ? [] : [Math.max(Date.parse(at), fromMs), endMs].map((atMs) => [atMs, bytes] as const);
         }),
       }));
-  }, [data, branches]);
+  }, [data, branches, period]);
   if (error !== null) return <Failure error={error} />;
   if (data === undefined || lines.length === 0) return null;
-  const lengthMs = Math.max(PERIOD_MS[period], PERIOD_MS.day);
-  const span = { fromMs: data.atMs - lengthMs, toMs: data.atMs, stepMs: HOUR_MS };
+  const span = { fromMs: data.atMs - PERIOD_MS[period], toMs: data.atMs, stepMs: HOUR_MS };
   return <Chart title="History storage by branch" unit="bytes" lines={lines} span={span} moment={moment} />;
 }

@@ -1,5 +1,6 @@
 /** Chart geometry and number formatting. */
 import { formatBytes } from '../../base/format.ts';
+import { formatDuration } from '../format.ts';
 
 export type Point = readonly [atMs: number, value: number | null];
 
@@ -29,6 +30,7 @@ const number = new Intl.NumberFormat(undefined, { maximumFractionDigits: 2 });
 export const UNITS = {
   count: { format: (value: number) => number.format(value), top: decimalTop },
   perSecond: { format: (value: number) => `${number.format(value)}/s`, top: decimalTop },
+  seconds: { format: (value: number) => formatDuration(value * 1000), top: decimalTop },
   ratio: { format: (value: number) => `${(100 * value).toFixed(1)}%`, top: () => 1 },
   bytes: { format: formatBytes, top: binaryTop },
   bytesPerSecond: { format: (value: number) => `${formatBytes(value)}/s`, top: binaryTop },

@@ -1,10 +1,11 @@
 /**
- * Fetches the metric samples of an endpoint or of the platform's processes (`…/metrics`). Each `sample` event fetches
- * only the samples that are not cached yet.
+ * Fetches the metric samples of an endpoint, a followed branch or the platform's processes (`…/metrics`). Each
+ * `sample` event fetches only the samples that are not cached yet.
  */
 import { useQuery } from '@tanstack/preact-query';
+import type { Branch } from '../../api/v2/branches.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
-import type { EndpointSample, ProcessSample } from '../../api/v2/monitoring.ts';
+import type { BranchSample, EndpointSample, MetricsQuery, ProcessSample } from '../../api/v2/monitoring.ts';
 import { api, queries } from '../api.ts';
 import type { Line, TimeSpan } from './plot.ts';
 
@@ -16,11 +17,8 @@ export const PERIOD_MS: Readonly<Record<Period, number>> = {
   week: 7 * 24 * 3_600_000,
 };
 
-/** A chart spans at least this many sample intervals. In the one-hour view, that is six minutes. */
-const STEPS_MIN = 36;
-
-/** A metrics sample of an endpoint or of a service process. Only an endpoint's samples have the optional fields. */
-export type Sample = ProcessSample & Partial<EndpointSample>;
+/** A metrics sample of a service process, an endpoint or a followed branch. Each has only its own fields. */
+export type Sample = Pick<ProcessSample, 'at'> & Partial<EndpointSample & BranchSample>;
 export type SampleField = Exclude<keyof Sample, 'at'>;
 
 export interface Samples {
@@ -29,13 +27,15 @@ export interface Samples {
   /** End of the charted period, by the platform's clock. */
   readonly toMs: number;
   /**
-   * The samples of each service process, by process name. An endpoint has only one series, whose key is the empty
-   * string.
+   * The samples of each service process, by process name. An endpoint or a branch has only one series, whose key is
+   * the empty string.
    */
   readonly series: ReadonlyMap<string, readonly Sample[]>;
 }
 
-export function useSamples(source: Endpoint | 'services' | undefined, period: Period) {
+type Source = Endpoint | Branch | 'services';
+
+export function useSamples(source: Source | undefined, period: Period) {
   const queryKey = ['samples', 'metrics', typeof source === 'object' ? source.id : source, period];
   return useQuery({
     queryKey,
@@ -47,15 +47,7 @@ export function useSamples(source: Endpoint | 'services' | undefined, period: Pe
           .sort()
           .at(-1) ?? '';
       const query = { period, from: newest || undefined };
-      const answer =
-        typeof source === 'object'
-          ? await api.request('GET /projects/:project/endpoints/:endpoint/metrics', {
-              project: source.project_id,
-              endpoint: source.id,
-              query,
-              signal,
-            })
-          : await api.request('GET /services/metrics', { query, signal });
+      const answer = await fetchSamples(source!, query, signal);
       const toMs = Date.parse(answer.to);
       const oldest = new Date(toMs - PERIOD_MS[period]).toISOString();
       const series = 'services' in answer ? answer.services : [{ name: '', samples: answer.samples }];
@@ -76,13 +68,17 @@ export function useSamples(source: Endpoint | 'services' | undefined, period: Pe
   });
 }
 
-/**
- * Returns the time span to draw. Normally that is the whole selected period. If the first sample is more recent, the
- * span starts there, so that a new platform's lines are not squeezed into a dot at the edge.
- */
-export function spanOf({ period, stepMs, toMs }: Samples, [first]: readonly Sample[]): TimeSpan {
-  const firstMs = first === undefined ? toMs : Date.parse(first.at);
-  return { fromMs: Math.max(toMs - PERIOD_MS[period], Math.min(firstMs, toMs - STEPS_MIN * stepMs)), toMs, stepMs };
+function fetchSamples(source: Source, query: MetricsQuery, signal: AbortSignal) {
+  if (source === 'services') return api.request('GET /services/metrics', { query, signal });
+  const input = { project: source.project_id, query, signal };
+  return 'branch_id' in source
+    ? api.request('GET /projects/:project/endpoints/:endpoint/metrics', { ...input, endpoint: source.id })
+    : api.request('GET /projects/:project/branches/:branch/metrics', { ...input, branch: source.id });
+}
+
+/** Returns the time span to draw. It is the whole period, however few samples there are. */
+export function spanOf({ period, stepMs, toMs }: Samples): TimeSpan {
+  return { fromMs: toMs - PERIOD_MS[period], toMs, stepMs };
 }
 
 export function lineOf(name: string, samples: readonly Sample[], figure: SampleField): Line {

@@ -5,12 +5,16 @@ import type { Project } from '../../api/v2/projects.ts';
 import { api, useApi } from '../api.ts';
 import { formatAgo, formatDuration, formatMoment } from '../format.ts';
 import { Command } from '../parts/command.tsx';
+import { isLongJob } from '../parts/jobs.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
 
 const SHOWN = 100;
 
 export function OperationsPage({ project }: { readonly project: Project }) {
-  const { data, error } = useApi('GET /projects/:project/operations', { project: project.id, query: { limit: SHOWN } });
+  const input = { project: project.id, query: { limit: SHOWN } };
+  const { data, error } = useApi('GET /projects/:project/operations', input, ({ operations }) =>
+    operations.some(isLongJob),
+  );
   const branches =
     useApi('GET /projects/:project/branches', { project: project.id, query: { limit: 10000 } }).data?.branches ?? [];
   const cancel = useMutation({
@@ -39,7 +43,7 @@ export function OperationsPage({ project }: { readonly project: Project }) {
           <tbody>
             {data.operations.map((operation) => (
               <tr key={operation.id}>
-                <td>{(operation.kind ?? operation.action).replaceAll('_', ' ')}</td>
+                <td class="unbroken">{(operation.kind ?? operation.action).replaceAll('_', ' ')}</td>
                 <td>{describeBranch(operation, names) ?? '–'}</td>
                 <td class={operation.status === 'failed' ? 'bad' : ''}>
                   {describeStatus(operation)}

@@ -34,19 +34,21 @@ interface BranchDatabaseOptions {
   readonly endpointId?: string | undefined;
   /** If set, only a branch on which the caller may perform this action is selected. */
   readonly needs?: Action;
+  /** False for a page that runs no SQL. It then gets no connection string. */
+  readonly connects?: boolean;
 }
 
 /** Loads a branch's databases and connection string. Never substitutes another branch or database. */
 export function useBranchDatabase(
   project: Project,
   branchId: string | undefined,
-  { databaseName, isPooled = false, endpointId, needs = 'branch.connect' }: BranchDatabaseOptions = {},
+  { databaseName, isPooled = false, endpointId, needs = 'branch.connect', connects = true }: BranchDatabaseOptions = {},
 ): BranchDatabase {
   const list = useApi('GET /projects/:project/branches', { project: project.id, query: { limit: 10000 } });
   const { canOnBranch } = useAccess();
   const branches = list.data?.branches.filter((each) => canOnBranch(needs, each)) ?? [];
   const branch = branches.find(({ id }) => id === branchId);
-  const mayConnect = branch !== undefined && canOnBranch('branch.connect', branch);
+  const mayConnect = connects && branch !== undefined && canOnBranch('branch.connect', branch);
   const catalog = useApi('GET /projects/:project/branches/:branch/databases', branch && branchParams(branch));
   const databases = catalog.data?.databases ?? [];
   const database = databases.find(({ name }) => name === (databaseName ?? name));
@@ -86,32 +88,15 @@ export function branchOptions(branches: readonly Branch[]): (readonly [id: strin
 
 const names = new Intl.Collator(undefined, { numeric: true });
 
-interface BranchChoiceProps {
-  readonly target: BranchDatabase;
-  /** Hides the database selector, for a page that covers all of the branch's databases. */
-  readonly isOfAllDatabases?: boolean;
-}
-
-export function BranchChoice({ target, isOfAllDatabases }: BranchChoiceProps) {
+export function DatabaseChoice({ target: { databases, database } }: { readonly target: BranchDatabase }) {
   const [, navigate] = useLocation();
   const place = usePlace();
-  const { branches, branch, databases, database } = target;
   return (
-    <>
-      <Choice
-        label="Branch"
-        value={branch?.id ?? ''}
-        options={branchOptions(branches)}
-        onChange={(branchId) => navigate(formatPlace({ ...place, branchId, detail: undefined }))}
-      />
-      {isOfAllDatabases !== true && (
-        <Choice
-          label="Database"
-          value={database?.name ?? ''}
-          options={databases.map(({ name }) => [name, name] as const)}
-          onChange={(name) => navigate(formatPlace({ ...place, database: name }))}
-        />
-      )}
-    </>
+    <Choice
+      label="Database"
+      value={database?.name ?? ''}
+      options={databases.map(({ name }) => [name, name] as const)}
+      onChange={(name) => navigate(formatPlace({ ...place, database: name }))}
+    />
   );
 }

@@ -1,7 +1,6 @@
 /** Components that show the CLI equivalent of an action, and copy text to the clipboard. */
 import { createContext } from 'preact';
 import { useContext, useState } from 'preact/hooks';
-import type { EncodedRequest } from '../../api/client/api-client.ts';
 import { quoteForShell } from '../../base/format.ts';
 
 const SHOWN_MS = 1_500;
@@ -34,12 +33,15 @@ const OF_PROJECT = new Set([
   'branches',
   'databases',
   'endpoints',
+  'history',
+  'masks',
   'merge-requests',
   'operations',
   'psql',
-  'reset-password',
+  'revert',
   'roles',
   'shards',
+  'snapshots',
 ]);
 
 export function Command({ words }: { readonly words: readonly string[] }) {
@@ -51,15 +53,22 @@ export function Command({ words }: { readonly words: readonly string[] }) {
   return <ShellCommand text={['strata', ...all].map(quoteForShell).join(' ')} />;
 }
 
-/** Shows a curl command, for API calls that have no CLI equivalent. */
-export function ApiCommand({ request }: { readonly request: EncodedRequest }) {
-  return <ShellCommand text={`curl -H "Authorization: Bearer $KEY" '${location.origin}${request.path}'`} />;
-}
-
 export function ShellCommand({ text }: { readonly text: string }) {
+  // A line must not break at the hyphens of an option.
+  const parts = text.split(/(?<= )(--[a-z-]+)/);
   return (
     <div class="command">
-      <code tabIndex={0}>{text}</code>
+      <code tabIndex={0}>
+        {parts.map((part, index) =>
+          index % 2 === 0 ? (
+            part
+          ) : (
+            <span key={index} class="unbroken">
+              {part}
+            </span>
+          ),
+        )}
+      </code>
       <CopyButton text={text} label="Copy command" />
     </div>
   );

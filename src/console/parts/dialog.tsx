@@ -16,16 +16,9 @@ export interface DialogProps {
 }
 
 export function Dialog({ title, verb, isDangerous, command, children, onConfirm, onClose }: DialogProps) {
-  const ref = useRef<HTMLDialogElement>(null);
+  const ref = useModal();
   const [isBusy, setIsBusy] = useState(false);
   const [error, setError] = useState<unknown>();
-  useEffect(() => ref.current?.showModal(), []);
-  // Close on Back and Forward. They can select another branch, to which the dialog's action would then apply.
-  useEffect(() => {
-    const close = () => ref.current?.close();
-    addEventListener('popstate', close);
-    return () => removeEventListener('popstate', close);
-  }, []);
   const confirm = async (event: Event) => {
     event.preventDefault();
     setIsBusy(true);
@@ -55,4 +48,37 @@ export function Dialog({ title, verb, isDangerous, command, children, onConfirm,
       </form>
     </dialog>
   );
+}
+
+/** A wide dialog that only shows something. */
+export function ViewDialog({ title, children, onClose }: Pick<DialogProps, 'title' | 'children' | 'onClose'>) {
+  const ref = useModal();
+  return (
+    <dialog ref={ref} class="wide" onClose={onClose} aria-labelledby="dialog-title">
+      <h2 id="dialog-title">{title}</h2>
+      {children}
+      <div class="buttons">
+        <button type="button" onClick={() => ref.current?.close()}>
+          Close
+        </button>
+      </div>
+    </dialog>
+  );
+}
+
+function useModal() {
+  const ref = useRef<HTMLDialogElement>(null);
+  useEffect(() => {
+    const opener = document.activeElement as HTMLElement | null;
+    ref.current?.showModal();
+    // The browser returns the focus only from a dialog that is closed, and not from one that is removed.
+    return () => queueMicrotask(() => document.activeElement === document.body && opener?.focus());
+  }, []);
+  // Close on Back and Forward. They can select another branch, to which the dialog's action would then apply.
+  useEffect(() => {
+    const close = () => ref.current?.close();
+    addEventListener('popstate', close);
+    return () => removeEventListener('popstate', close);
+  }, []);
+  return ref;
 }

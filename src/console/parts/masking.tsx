@@ -12,11 +12,17 @@ const STATES: Readonly<Record<Masking['state'], string>> = {
   ready: '',
 };
 
+/** Returns the states of a project's masked branches. Sends no request unless one of `branches` is masked. */
+export function useMaskings(project: string, branches: readonly Branch[]): readonly Masking[] | undefined {
+  const hasMasks = branches.some((each) => each.init_source === 'masked');
+  const { data } = useApi('GET /projects/:project/masked_branches', hasMasks ? { project } : undefined);
+  return hasMasks ? data?.masked_branches : [];
+}
+
 /** Returns undefined while the state is loading, and for a branch that is not masked. */
 export function useMasking(branch: Branch | undefined): Masking | undefined {
-  const input = branch?.init_source === 'masked' ? { project: branch.project_id } : undefined;
-  const { data } = useApi('GET /projects/:project/masked_branches', input);
-  return data?.masked_branches.find((each) => each.branch_id === branch?.id);
+  const maskings = useMaskings(branch?.project_id ?? '', branch === undefined ? [] : [branch]);
+  return maskings?.find((each) => each.branch_id === branch?.id);
 }
 
 /** Returns the branch if it is masked, or else its nearest masked ancestor. */

@@ -4,16 +4,15 @@
  */
 import type { ComponentChildren } from 'preact';
 import { useLayoutEffect } from 'preact/hooks';
-import { Link, Redirect, useLocation } from 'wouter-preact';
+import { Link, Redirect } from 'wouter-preact';
+import { ACTIVITIES, leastRoleFor } from '../../api/access/activities.ts';
 import type { Action } from '../../api/access/policy.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { allows } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
-import { useAccess } from '../access.ts';
-import { useApi } from '../api.ts';
+import { type ConsoleAccess, useAccess } from '../access.ts';
 import { formatPlace, isBranchPage, type Place } from '../place.ts';
-import { branchOptions } from './branch-database.tsx';
-import { Choice } from './field.tsx';
+import { ownBranches, useBranches } from './branches.ts';
 import { Empty, Failure, Loading, MissingBranch } from './notice.tsx';
 
 interface PageGateProps {
@@ -25,8 +24,8 @@ interface PageGateProps {
 }
 
 export function PageGate({ project, action, place, children }: PageGateProps) {
-  const { canOnProject, canOnBranch } = useAccess();
-  const { data, error } = useApi('GET /projects/:project/branches', { project: project.id, query: { limit: 10000 } });
+  const access = useAccess();
+  const { data, error } = useBranches(project.id);
   const { branchId, page } = place;
   // Each browser tab remembers its branch, for when it returns from another project.
   const memory = `strata-branch-${project.id}`;
@@ -34,23 +33,13 @@ export function PageGate({ project, action, place, children }: PageGateProps) {
     if (branchId !== undefined) sessionStorage.setItem(memory, branchId);
   }, [memory, branchId]);
   if (data === undefined) return error === null ? <Loading /> : <Failure error={error} />;
-  const dependsOnBranch = action === 'branch.connect' || action === 'schema.read';
-  // The SQL editor reads a past state on a child branch.
-  const needsPostgres = action === 'branch.connect' && (page !== 'sql' || place.detail === undefined);
-  const runs = (each: Branch) => !needsPostgres || allows(each, 'connect');
-  const usable = data.branches.filter((each) => runs(each) && (!dependsOnBranch || canOnBranch(action, each)));
+  const usable = data.branches.filter((each) => worksOn(each, action, place, access));
   if (branchId === undefined && page !== undefined) {
-    const firstId = sessionStorage.getItem(memory) ?? (firstOf(usable) ?? firstOf(data.branches))?.id;
+    const firstId = sessionStorage.getItem(memory) ?? (firstOf(usable, access) ?? firstOf(data.branches, access))?.id;
     const to = formatPlace({ ...place, branchId: firstId });
     if (firstId !== undefined) return <Redirect key={to} to={to} replace />;
   }
-  if (!canOnProject(action, project.id)) {
-    return (
-      <Empty>
-        Your role in {project.name} does not include this page. <Link href={`/${project.id}/branches`}>Branches</Link>
-      </Empty>
-    );
-  }
+  if (!access.canOnProject(action, project.id)) return <Denied action={action} />;
   const named = data.branches.find(({ id }) => id === branchId);
   if (!isBranchPage(page) || page === 'branches' || (named && usable.includes(named))) return <>{children}</>;
   return (
@@ -59,29 +48,45 @@ export function PageGate({ project, action, place, children }: PageGateProps) {
         <MissingBranch id={branchId} />
       ) : (
         <p>
-          {runs(named)
-            ? `You can connect only to your own branches, and not to ${named.name}.`
-            : `No Postgres runs on ${named.name}.`}{' '}
-          <Link href={`/${project.id}/branches`}>Create a branch</Link>
+          {action === 'rows.read'
+            ? `You cannot read the rows of ${named.name}, because it is restricted.`
+            : runsFor(named, action, place)
+              ? `You can connect only to your own branches, and not to ${named.name}.`
+              : `No Postgres runs on ${named.name}.`}{' '}
+          <Link href={`/${project.id}/overview`}>Create a branch</Link>
+          {usable.length > 0 && ', or select another one above.'}
         </p>
       )}
-      {usable.length > 0 && <OtherBranch place={place} branches={usable} />}
     </Empty>
   );
 }
 
-function firstOf(branches: readonly Branch[]): Branch | undefined {
-  return branches.find((each) => each.default) ?? branches[0];
+export function Denied({ action }: { readonly action: Action }) {
+  const role = leastRoleFor(action);
+  return (
+    <Empty>
+      You cannot open this page, because {ACTIVITIES[action]} requires{' '}
+      {role === 'admin' ? 'an admin' : `the role ${role}. Ask a maintainer of the project`}.
+    </Empty>
+  );
 }
 
-function OtherBranch({ place, branches }: { readonly place: Place; readonly branches: readonly Branch[] }) {
-  const [, navigate] = useLocation();
-  return (
-    <Choice
-      label="Branch"
-      value=""
-      options={[['', 'Select a branch'], ...branchOptions(branches)]}
-      onChange={(id) => navigate(`/${place.projectId}/${place.page}/${id}`)}
-    />
-  );
+/** Returns true if the page at `place`, which needs `action`, works on the branch. */
+export function worksOn(branch: Branch, action: Action, place: Place, { canOnBranch }: ConsoleAccess): boolean {
+  const dependsOnBranch = action === 'branch.connect' || action === 'schema.read' || action === 'rows.read';
+  return runsFor(branch, action, place) && (!dependsOnBranch || canOnBranch(action, branch));
+}
+
+/** Returns false if the page needs a Postgres that the branch cannot have. */
+function runsFor(branch: Branch, action: Action, { page, detail }: Place): boolean {
+  // The SQL editor reads a past state on a child branch.
+  const needsPostgres = action === 'branch.connect' && (page !== 'sql' || detail === undefined);
+  return !needsPostgres || allows(branch, 'connect');
+}
+
+/** A caller who cannot connect to the default branch starts on their newest own branch. */
+function firstOf(branches: readonly Branch[], { principal, canOnBranch }: ConsoleAccess): Branch | undefined {
+  const main = branches.find((each) => each.default);
+  if (main !== undefined && canOnBranch('branch.connect', main)) return main;
+  return ownBranches(branches, principal)[0] ?? main ?? branches[0];
 }

@@ -1,4 +1,4 @@
-/** The Platform page: unresponsive services with next steps, process metrics and logs. */
+/** The Health page: unresponsive services with next steps, process metrics and logs. */
 import { useQuery } from '@tanstack/preact-query';
 import { useMemo, useState } from 'preact/hooks';
 import { describeDelay } from '../../api/settings/upload-delay.ts';
@@ -28,7 +28,7 @@ export function PlatformPage() {
   });
   return (
     <div class="page wide">
-      <h1>Platform</h1>
+      <h1>Platform health</h1>
       <Command words={['status']} />
       {services.error !== null && <Failure error={services.error} />}
       {services.data === undefined && services.error === null && <Loading />}
@@ -147,7 +147,7 @@ function ProcessCharts() {
     const lines = (figure: SampleField) => series.map(([name, samples]) => lineOf(name, samples, figure));
     return {
       charts: CHARTS.map(({ figure, ...chart }) => ({ ...chart, lines: lines(figure) })),
-      span: data && spanOf(data, data.series.get('platform') ?? []),
+      span: data && spanOf(data),
     };
   }, [data]);
   return (

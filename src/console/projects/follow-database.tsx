@@ -102,7 +102,7 @@ function ConfirmDialog({ request, check, onClose }: Checked & { readonly onClose
     projectId.current ??= (await api.request('POST /follows', { body: { follow: request } })).follow.project_id;
     const body = { project: { strict_restriction: true } };
     if (isStrict) await api.request('PATCH /projects/:project', { project: projectId.current, body });
-    navigate(`/${projectId.current}/branches`);
+    navigate(`/${projectId.current}/overview`);
   };
   const command = [...commandOf(request), '--name', request.name];
   return (

@@ -56,7 +56,7 @@ export function ProjectsPage() {
       <ul class="cards">
         {data.projects.map((project) => (
           <li key={project.id}>
-            <Link href={`/${project.id}/branches`}>{project.name}</Link>
+            <Link href={`/${project.id}/overview`}>{project.name}</Link>
             {project.incomplete && <span class="tag">importing</span>}
             <span class="quiet">
               Postgres {project.pg_version}, created {formatAgo(Date.parse(project.created_at))}
@@ -79,7 +79,7 @@ function CreateProject({ onClose }: { readonly onClose: () => void }) {
         project: name === '' ? {} : { name },
       },
     });
-    navigate(`/${project.id}/branches`);
+    navigate(`/${project.id}/overview`);
   };
   return (
     <Dialog

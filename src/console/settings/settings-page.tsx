@@ -5,6 +5,8 @@ import { Link } from 'wouter-preact';
 import type { Project } from '../../api/v2/projects.ts';
 import { useAccess, useIsTeam } from '../access.ts';
 import { api, useApi } from '../api.ts';
+import { branchOptions } from '../parts/branch-database.tsx';
+import { useBranches } from '../parts/branches.ts';
 import { Command } from '../parts/command.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
 import { Failure } from '../parts/notice.tsx';
@@ -21,6 +23,7 @@ export function SettingsPage({ project }: { readonly project: Project }) {
       <h1>Settings for {project.name}</h1>
       <ProjectSettings project={project} />
       <Quotas project={project} />
+      {isTeam && <DevelopmentBase project={project} />}
       {isTeam && mayRestrict && <RestrictedBranching project={project} />}
       {isTeam && mayRestrict && <Exposure project={project} />}
       {!isTeam && (
@@ -32,6 +35,30 @@ export function SettingsPage({ project }: { readonly project: Project }) {
         </>
       )}
     </div>
+  );
+}
+
+function DevelopmentBase({ project }: { readonly project: Project }) {
+  const [wantedId, setWantedId] = useState(project.settings.development_base_id ?? '');
+  const branches = useBranches(project.id).data?.branches;
+  if (branches === undefined) return null;
+  const open = branches.filter((each) => each.restricted !== true);
+  const base = open.find(({ id }) => id === wantedId);
+  const save = async () => {
+    const body = { project: { settings: { development_base_id: base?.id ?? null } } };
+    await api.request('PATCH /projects/:project', { project: project.id, body });
+  };
+  const option = base === undefined ? ['--no-development-base'] : ['--development-base', base.name];
+  return (
+    <Form title="Development base" onSave={save}>
+      <Choice
+        label="Parent of developers’ work"
+        value={base?.id ?? ''}
+        options={[['', 'Automatic'], ...branchOptions(open)]}
+        onChange={setWantedId}
+      />
+      <Command words={['projects', 'update', project.name, ...option]} />
+    </Form>
   );
 }
 
@@ -107,8 +134,10 @@ function ProjectSettings({ project }: { readonly project: Project }) {
   const [name, setName] = useState(project.name);
   const [hours, setHours] = useState(String(project.history_retention_seconds / HOUR_SECONDS));
   const [addresses, setAddresses] = useState((project.settings.allowed_ips?.ips ?? []).join(', '));
+  const ips = addresses.split(/[\s,]+/).filter((each) => each !== '');
+  const ipsChange =
+    ips.join() === (project.settings.allowed_ips?.ips ?? []).join() ? [] : ['--allowed-ips', ips.join() || 'none'];
   const save = async () => {
-    const ips = addresses.split(/[\s,]+/).filter((each) => each !== '');
     await api.request('PATCH /projects/:project', {
       project: project.id,
       body: {
@@ -140,7 +169,7 @@ function ProjectSettings({ project }: { readonly project: Project }) {
           'Clients on the Strata host connect from 127.0.0.1.'
         }
       />
-      <Command words={['projects', 'update', project.name, '--name', name, '--retention', `${hours}h`]} />
+      <Command words={['projects', 'update', project.name, '--name', name, '--retention', `${hours}h`, ...ipsChange]} />
     </Form>
   );
 }

@@ -1,6 +1,7 @@
 /** A grid for query results of any size, which renders only the visible rows. */
 import { useMemo } from 'preact/hooks';
 import { CopyButton } from '../parts/command.tsx';
+import { download } from '../parts/download.ts';
 import { useVisibleRows } from '../parts/visible-rows.ts';
 import { toCsv, toExactCsv, toTabs } from './csv.ts';
 import type { SqlResult } from './run-sql.ts';
@@ -14,11 +15,18 @@ const NUMBERS = new Set([20, 21, 23, 26, 700, 701, 790, 1700]);
 interface ResultTableProps {
   readonly result: SqlResult;
   readonly title: string;
-  /** If given, each row gets an edit button that calls this function. */
-  readonly onEdit?: (row: number) => void;
+  /** The buttons that each row gets. */
+  readonly actions?: readonly RowAction[];
 }
 
-export function ResultTable({ result, title, onEdit }: ResultTableProps) {
+export interface RowAction {
+  readonly symbol: string;
+  /** The row's number follows it, as in `Edit row 1`. */
+  readonly label: string;
+  readonly run: (row: number) => void;
+}
+
+export function ResultTable({ result, title, actions = [] }: ResultTableProps) {
   const { columns, rows } = result;
   const names = columns.map(({ name }) => name);
   const widths = useMemo(() => widthsOf(result), [result]);
@@ -31,7 +39,7 @@ export function ResultTable({ result, title, onEdit }: ResultTableProps) {
       </p>
     );
   }
-  const template = [...(onEdit === undefined ? [] : ['4ch']), ...widths.map((width) => `${width}ch`)].join(' ');
+  const template = [...actions.map(() => '4ch'), ...widths.map((width) => `${width}ch`)].join(' ');
   return (
     <div class="result">
       <div class="buttons">
@@ -39,21 +47,23 @@ export function ResultTable({ result, title, onEdit }: ResultTableProps) {
           {rows.length.toLocaleString()} {rows.length === 1 ? 'row' : 'rows'}
         </span>
         <CopyButton text={() => toTabs(names, rows)} />
-        <button type="button" class="small" onClick={() => download(`${title}.csv`, toCsv(names, rows))}>
+        <button type="button" class="small" onClick={() => download(`${title}.csv`, toCsv(names, rows), 'text/csv')}>
           Download CSV
         </button>
         <button
           type="button"
           class="small"
           title="Values are unchanged. A spreadsheet may evaluate them as formulas."
-          onClick={() => download(`${title}.csv`, toExactCsv(names, rows))}
+          onClick={() => download(`${title}.csv`, toExactCsv(names, rows), 'text/csv')}
         >
           Download exact CSV
         </button>
       </div>
       <div class="grid" ref={ref} tabIndex={0} role="table" aria-label={title} aria-rowcount={rows.length + 1}>
         <div class="row head" role="row" style={{ gridTemplateColumns: template }}>
-          {onEdit !== undefined && <span role="columnheader" />}
+          {actions.map(({ label }) => (
+            <span key={label} role="columnheader" />
+          ))}
           {columns.map(({ name, dataTypeID }, index) => (
             <span key={index} role="columnheader" class={NUMBERS.has(dataTypeID) ? 'number' : ''} title={name}>
               {name}
@@ -69,13 +79,16 @@ export function ResultTable({ result, title, onEdit }: ResultTableProps) {
               aria-rowindex={first + index + 2}
               style={{ gridTemplateColumns: template, top: `${(first + index) * ROW_PX}px` }}
             >
-              {onEdit !== undefined && (
-                <span role="cell">
-                  <button type="button" class="link" onClick={() => onEdit(first + index)}>
-                    ✎<span class="unseen">Edit row {first + index + 1}</span>
+              {actions.map(({ symbol, label, run }) => (
+                <span key={label} role="cell">
+                  <button type="button" class="link" title={label} onClick={() => run(first + index)}>
+                    {symbol}
+                    <span class="unseen">
+                      {label} {first + index + 1}
+                    </span>
                   </button>
                 </span>
-              )}
+              ))}
               {row.map((value, column) => (
                 <span
                   key={column}
@@ -99,13 +112,4 @@ function widthsOf({ columns, rows }: SqlResult): number[] {
     const longest = Math.max(name.length, ...rows.slice(0, MEASURED_ROWS).map((row) => row[column]?.length ?? 4));
     return Math.min(WIDTH_CHARACTERS.max, Math.max(WIDTH_CHARACTERS.min, longest)) + 3;
   });
-}
-
-function download(name: string, text: string): void {
-  const url = URL.createObjectURL(new Blob([text], { type: 'text/csv' }));
-  const link = document.createElement('a');
-  link.href = url;
-  link.download = name;
-  link.click();
-  URL.revokeObjectURL(url);
 }

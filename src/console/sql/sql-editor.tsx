@@ -2,7 +2,7 @@
  * A SQL editor with Postgres syntax highlighting and completion from the database's schema. It is loaded on first use.
  */
 import { autocompletion, closeBrackets, closeBracketsKeymap, completionKeymap } from '@codemirror/autocomplete';
-import { defaultKeymap, history, historyKeymap, indentWithTab } from '@codemirror/commands';
+import { defaultKeymap, history, historyKeymap } from '@codemirror/commands';
 import { PostgreSQL, sql, type SQLNamespace } from '@codemirror/lang-sql';
 import { bracketMatching, HighlightStyle, syntaxHighlighting } from '@codemirror/language';
 import { highlightSelectionMatches, searchKeymap } from '@codemirror/search';
@@ -70,15 +70,8 @@ export function SqlEditor({ opened, schema, onChange, onRun }: SqlEditorProps) {
           look,
           language.current.of(languageOf(schema)),
           placeholder('SELECT …'),
-          EditorView.contentAttributes.of({ 'aria-label': 'SQL' }),
-          keymap.of([
-            ...closeBracketsKeymap,
-            ...defaultKeymap,
-            ...searchKeymap,
-            ...historyKeymap,
-            ...completionKeymap,
-            indentWithTab,
-          ]),
+          EditorView.contentAttributes.of({ tabindex: '0', 'aria-label': 'SQL' }),
+          keymap.of([...closeBracketsKeymap, ...defaultKeymap, ...searchKeymap, ...historyKeymap, ...completionKeymap]),
           EditorView.updateListener.of(({ docChanged, selectionSet, state }) => {
             if (!docChanged && !selectionSet) return;
             const { from, to } = state.selection.main;

@@ -9,7 +9,7 @@ import { useLocation } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { usePlace } from '../navigation.ts';
-import { BranchChoice, type BranchDatabase, useBranchDatabase } from '../parts/branch-database.tsx';
+import { DatabaseChoice, type BranchDatabase, useBranchDatabase } from '../parts/branch-database.tsx';
 import { useBranchStorage } from '../branches/storage.ts';
 import { formatDuration, formatMoment } from '../format.ts';
 import { Command } from '../parts/command.tsx';
@@ -126,7 +126,7 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
         SQL on {branch.name} of {project.name}
       </h1>
       <div class="toolbar">
-        <BranchChoice target={target} />
+        <DatabaseChoice target={target} />
         {isSharded && (
           <label class="check">
             <input type="checkbox" checked={scatters} onChange={() => setWantsScatter(!scatters)} /> Allow reads over

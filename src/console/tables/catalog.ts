@@ -36,7 +36,7 @@ const INDEXES =
 const KEY = `
   SELECT attname FROM pg_index CROSS JOIN unnest(indkey) WITH ORDINALITY AS part (number, place)
     JOIN pg_attribute ON attrelid = indrelid AND attnum = part.number
-    WHERE indrelid = $1::regclass AND indisprimary ORDER BY place`;
+    WHERE indrelid = $1::regclass AND indisprimary AND place <= indnkeyatts ORDER BY place`;
 const KINDS: Readonly<Record<string, string>> = {
   r: 'table',
   p: 'partitioned table',

@@ -1,5 +1,5 @@
 /**
- * Builds the SQL that reads and updates a table's rows. Values are passed as parameters, which Postgres casts to the
+ * Builds the SQL that reads and changes a table's rows. Values are passed as parameters, which Postgres casts to the
  * columns' types.
  */
 import { quoteIdentifier } from '../sql/run-sql.ts';
@@ -64,6 +64,33 @@ export function updateRow(
     ),
   ];
   return { query: `UPDATE ${qualified(table)} SET ${changes.join(', ')} WHERE ${conditions.join(' AND ')}`, params };
+}
+
+type Values = ReadonlyMap<string, string | null>;
+
+/** Builds an INSERT in which the columns without a value get their defaults. */
+export function insertRow(table: TableName, values: Values): Statement {
+  const params = [...values.values()];
+  return {
+    query: insertOf(
+      table,
+      values,
+      params.map((_, index) => `$${index + 1}`),
+    ),
+    params,
+  };
+}
+
+/** Returns the same statement with literals, for display. */
+export function insertRowText(table: TableName, values: Values): string {
+  const literals = [...values.values()].map((value) => (value === null ? 'NULL' : `'${value.replaceAll("'", "''")}'`));
+  return insertOf(table, values, literals);
+}
+
+function insertOf(table: TableName, values: Values, expressions: readonly string[]): string {
+  const columns = [...values.keys()].map(quoteIdentifier).join(', ');
+  const rest = values.size === 0 ? 'DEFAULT VALUES' : `(${columns}) VALUES (${expressions.join(', ')})`;
+  return `INSERT INTO ${qualified(table)} ${rest}`;
 }
 
 export function qualified({ schema, name }: TableName): string {

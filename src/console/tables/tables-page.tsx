@@ -1,11 +1,16 @@
 /** The Tables page: browses a database's tables, their structure and their rows. */
 import { keepPreviousData, useQuery } from '@tanstack/preact-query';
 import { useState } from 'preact/hooks';
+import { Link } from 'wouter-preact';
+import type { Branch } from '../../api/v2/branches.ts';
+import { allows } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
-import { formatBytes } from '../../base/format.ts';
+import { formatBytes, formatCount } from '../../base/format.ts';
+import { RowVersions } from '../history/row-versions.tsx';
 import { usePlace } from '../navigation.ts';
-import { BranchChoice, useBranchDatabase } from '../parts/branch-database.tsx';
+import { DatabaseChoice, useBranchDatabase } from '../parts/branch-database.tsx';
 import { Command } from '../parts/command.tsx';
+import { ViewDialog } from '../parts/dialog.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { useWriteLock } from '../parts/write-lock.tsx';
@@ -13,6 +18,7 @@ import { ResultTable } from '../sql/result-table.tsx';
 import { runSql } from '../sql/run-sql.ts';
 import { readDetails, readTables, type TableSummary } from './catalog.ts';
 import { EditRow } from './edit-row.tsx';
+import { InsertRow } from './insert-row.tsx';
 import { type Comparison, COMPARISONS, type RowsView, selectRows } from './rows-query.ts';
 
 const ROWS_AT_FIRST = 100;
@@ -37,20 +43,18 @@ export function TablesPage({
   const shown = (data ?? []).filter(({ schema, name }) => `${schema}.${name}`.includes(search));
   const table = data?.find(({ schema, name }) => `${schema}.${name}` === chosen);
   const failure = target.error ?? error;
+  const psql = ['psql', target.branch?.name ?? '', '--database', target.database?.name ?? '', '--', '-c'];
   return (
     <div class="tables">
       <h1 class="unseen">Tables of {project.name}</h1>
       <div class="toolbar">
-        <BranchChoice target={target} />
+        <DatabaseChoice target={target} />
         <TextField label="Search tables" value={search} onChange={setSearch} />
       </div>
       {lock.view}
       {target.branch !== undefined && target.database !== undefined && (
         <Command
-          words={[
-            ...['psql', target.branch.name, '--database', target.database.name, '--', '-c'],
-            table === undefined ? String.raw`\dt+` : String.raw`\d+ ${table.schema}.${table.name}`,
-          ]}
+          words={[...psql, table === undefined ? String.raw`\dt+` : String.raw`\d+ ${table.schema}.${table.name}`]}
         />
       )}
       {isSharded && (
@@ -61,7 +65,11 @@ export function TablesPage({
       )}
       {failure !== null && <Failure error={failure} />}
       {data === undefined && failure === null && <Loading />}
-      {data?.length === 0 && <Empty>No tables yet. Create a table on the SQL page.</Empty>}
+      {data?.length === 0 && (
+        <Empty>
+          No tables yet. Create a table on the <Link href={`/${project.id}/sql`}>SQL page</Link>.
+        </Empty>
+      )}
       <div class="browser">
         <ul aria-label="Tables">
           {shown.map((each) => (
@@ -74,12 +82,16 @@ export function TablesPage({
             />
           ))}
         </ul>
+        {table === undefined && shown.length > 0 && <Empty>Select a table to see its rows.</Empty>}
         {table !== undefined && uri !== undefined && (
           <TableRows
             key={`${uri} ${chosen}`}
             isLocked={lock.isLocked}
             table={table}
+            branch={target.branch!}
+            database={target.database!.name}
             connectionString={uri}
+            psql={psql}
             isSharded={isSharded}
           />
         )}
@@ -104,7 +116,10 @@ function TableItem({ table, isChosen, showsSize, onChoose }: TableItemProps) {
       </button>
       <span class="quiet">
         {kind !== 'table' && kind}
-        {kind === 'table' && showsSize && estimatedRows !== undefined && `≈ ${estimatedRows.toLocaleString()} rows, `}
+        {kind === 'table' &&
+          showsSize &&
+          estimatedRows !== undefined &&
+          `≈ ${estimatedRows.toLocaleString()} ${estimatedRows === 1 ? 'row' : 'rows'}, `}
         {kind === 'table' && showsSize && formatBytes(sizeBytes)}
       </span>
     </li>
@@ -113,14 +128,20 @@ function TableItem({ table, isChosen, showsSize, onChoose }: TableItemProps) {
 
 interface TableRowsProps {
   readonly table: TableSummary;
+  readonly branch: Branch;
+  readonly database: string;
   readonly connectionString: string;
+  readonly psql: readonly string[];
   readonly isSharded: boolean;
   readonly isLocked: boolean;
 }
 
-function TableRows({ table, connectionString, isSharded, isLocked }: TableRowsProps) {
+function TableRows({ table, branch, database, connectionString, psql, isSharded, isLocked }: TableRowsProps) {
   const [view, setView] = useState<RowsView>({ limit: ROWS_AT_FIRST });
   const [edited, setEdited] = useState<number>();
+  const [followedKey, setFollowedKey] = useState<readonly string[]>();
+  const [isInserting, setIsInserting] = useState(false);
+  const [insertedCount, setInsertedCount] = useState(0);
   const name = `${table.schema}.${table.name}`;
   const { data: details, error: unknown } = useQuery({
     queryKey: ['table', connectionString, name],
@@ -145,9 +166,25 @@ function TableRows({ table, connectionString, isSharded, isLocked }: TableRowsPr
   const columns = details.columns.map((column) => [column.name, column.name] as const);
   const { order } = view;
   const row = edited === undefined || isLocked ? undefined : rows.data?.rows[edited];
+  const keyOf = (index: number) =>
+    details.key.map((each) => rows.data!.rows[index]![details.columns.findIndex((column) => column.name === each)]!);
+  const actions = [
+    ...(isLocked ? [] : [{ symbol: '✎', label: 'Edit row', run: setEdited }]),
+    ...(allows(branch, 'read_history')
+      ? [{ symbol: '↺', label: 'History of row', run: (index: number) => setFollowedKey(keyOf(index)) }]
+      : []),
+  ];
   return (
     <section aria-label={name}>
-      <h2>{name}</h2>
+      <div class="toolbar">
+        <h2 class="fill">{name}</h2>
+        <span role="status">{insertedCount > 0 && `Inserted ${formatCount(insertedCount, 'row')}.`}</span>
+        {!isLocked && table.kind.endsWith('table') && (
+          <button type="button" onClick={() => setIsInserting(true)}>
+            Insert row…
+          </button>
+        )}
+      </div>
       <details>
         <summary>
           Columns ({details.columns.length}) and indexes ({details.indexes.length})
@@ -191,17 +228,31 @@ function TableRows({ table, connectionString, isSharded, isLocked }: TableRowsPr
       )}
       {rows.data !== undefined && (
         <>
-          <ResultTable
-            result={rows.data}
-            title={name}
-            onEdit={details.key.length > 0 && !isLocked ? setEdited : undefined}
-          />
+          <ResultTable result={rows.data} title={name} actions={details.key.length > 0 ? actions : []} />
           {rows.data.rows.length === view.limit && (
             <button type="button" onClick={() => setView({ ...view, limit: view.limit * 10 })}>
               Show up to {(view.limit * 10).toLocaleString()} rows
             </button>
           )}
         </>
+      )}
+      {followedKey !== undefined && (
+        <ViewDialog
+          title={`History of row ${followedKey.join(', ')} in ${table.name}`}
+          onClose={() => setFollowedKey(undefined)}
+        >
+          <RowVersions {...{ branch, database }} table={name} rowKey={JSON.stringify(followedKey)} />
+        </ViewDialog>
+      )}
+      {isInserting && !isLocked && (
+        <InsertRow
+          {...{ connectionString, psql, table, details }}
+          onSaved={() => {
+            setInsertedCount(insertedCount + 1);
+            void rows.refetch();
+          }}
+          onClose={() => setIsInserting(false)}
+        />
       )}
       {row !== undefined && (
         <EditRow

@@ -51,14 +51,11 @@ export class Access {
   readonly user: UserRow | undefined;
   readonly principal: Principal;
   readonly #metadata: Metadata;
-  readonly #attempt: string;
   /** The actions that were allowed on open branches. */
   readonly #granted: { readonly action: Action; readonly branchId: string }[] = [];
 
-  /** `attempt` names the request in error messages, for example `GET /api/v2/nodes`. */
-  constructor(metadata: Metadata, key: ApiKeyRow, attempt: string) {
+  constructor(metadata: Metadata, key: ApiKeyRow) {
     this.#metadata = metadata;
-    this.#attempt = attempt;
     this.key = key;
     this.user = key.user_id === null ? undefined : metadata.byId('users', key.user_id);
     const isAdmin = key.user_id === null || this.user?.is_admin === 1;
@@ -204,10 +201,7 @@ export class Access {
     if (decision.outcome === 'allow') return;
     if (decision.outcome === 'hide') throw new StrataError('not-found', missing());
     const { key, user } = this;
-    throw new StrataError(
-      'forbidden',
-      denialMessage({ ...decision, action, key, user, subject, isRestricted }, this.#attempt),
-    );
+    throw new StrataError('forbidden', denialMessage({ ...decision, action, key, user, subject, isRestricted }));
   }
 }
 

@@ -1,5 +1,6 @@
 /** The error messages for requests that the authorization policy denies. Each names the cause and the next step. */
-import { type Action, PROJECT_ROLES, type Reach, reachOf, type Role } from '../../api/access/policy.ts';
+import { ACTIVITIES, leastRoleFor } from '../../api/access/activities.ts';
+import { type Action, type Reach, reachOf, type Role } from '../../api/access/policy.ts';
 import type { ApiKeyRow, UserRow } from '../metadata/metadata.ts';
 
 export interface Denial {
@@ -26,9 +27,9 @@ const INSTEAD: Readonly<Partial<Record<Action, string>>> = {
   'branch.manage': `${ASK}, or request a merge with "strata merge-requests create"`,
 };
 
-/** `attempt` names the request, for example `GET /api/v2/nodes`. */
-export function denialMessage(denial: Denial, attempt: string): string {
+export function denialMessage(denial: Denial): string {
   const { action, role, reach, key, user, subject, isRestricted } = denial;
+  const attempt = ACTIVITIES[action];
   const who = `API key ${key.id} (${key.name})`;
   if (reach !== undefined) {
     const cause = subject.startsWith('project') ? 'has a restricted branch' : 'is restricted';
@@ -43,8 +44,8 @@ export function denialMessage(denial: Denial, attempt: string): string {
   if (role === 'projectKey') {
     return `${who} is limited to one project, but ${attempt} requires a key for the whole platform`;
   }
-  if (role === 'sandboxKey') return `${who} is a sandbox key, which cannot use ${attempt}: use another key`;
-  const least = PROJECT_ROLES.find((each) => reachOf(each, action) !== undefined);
-  if (least === undefined) return `user ${user?.name} is not an admin, but ${attempt} requires that role: ask an admin`;
+  if (role === 'sandboxKey') return `${who} is a sandbox key, but ${attempt} requires another kind of key`;
+  const least = leastRoleFor(action);
+  if (least === 'admin') return `user ${user?.name} is not an admin, but ${attempt} requires that role: ask an admin`;
   return `user ${user?.name} is a ${role}, but ${attempt} requires the role ${least}: ${ASK}`;
 }

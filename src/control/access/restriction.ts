@@ -107,7 +107,8 @@ export function protectionOf(
     );
   }
   if (isRestricted && !isProtected && !isTemporary && original === undefined && asked.protected === false) {
-    throw new StrataError('conflict', 'a restricted branch is always protected: also set restricted to false');
+    const step = 'also set restricted to false, as "strata branches unrestrict --unprotect" does';
+    throw new StrataError('conflict', `a restricted branch is always protected: ${step}`);
   }
   const obstacle = asked.restricted === true ? clusterVersionObstacle(metadata, CLUSTER_VERSION) : undefined;
   if (obstacle !== undefined) throw new StrataError('conflict', `cannot restrict a branch yet, because ${obstacle}`);

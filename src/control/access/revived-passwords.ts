@@ -40,7 +40,7 @@ export function revivedPasswords({ metadata, now }: ControlContext, revived: rea
     if (user === undefined ? validKeys.has(holder) : mayConnect(metadata, user, branch)) return [];
     return (
       `a user or key that has lost access has seen the password of role ${role} on branch ${branch.name}: ` +
-      `reset it with "strata reset-password ${quoteForShell(branch.name)} --role ${quoteForShell(role)} ` +
+      `reset it with "strata roles reset-password ${quoteForShell(role)} --branch ${quoteForShell(branch.name)} ` +
       `--project ${branch.project_id}"`
     );
   });

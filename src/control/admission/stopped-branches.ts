@@ -24,10 +24,14 @@ export function readStoppedBranches({ computeFiles, metadata }: ControlContext):
 }
 
 export function examineStoppedBranches(context: ControlContext): Finding[] {
-  return readStoppedBranches(context).map((stopped) => ({
+  return readStoppedBranches(context).map(stoppedFinding);
+}
+
+export function stoppedFinding(stopped: StoppedWrites): Finding {
+  return {
     about: `branch ${stopped.branch_name} of project ${stopped.project_name}`,
     problem: describeStop(stopped),
     next_step: STOP_ADVICE,
     is_mended: false,
-  }));
+  };
 }

@@ -2,6 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fails, World } from '../../../test/harness/fake-world.ts';
 import { DEV_BRANCH_ANNOTATION } from '../../api/settings/dev-branches.ts';
+import type { EndpointRow } from '../metadata/metadata.ts';
 
 const HOUR_MS = 3_600_000;
 
@@ -96,6 +97,18 @@ test('the use of a branch of "strata dev" also keeps its ancestors of that kind'
   world.control.dueWork.runOnce();
   assert.deepEqual(names().toSorted(), ['first', 'main', 'second', 'third']);
   world.nowMs += 1;
+  world.control.dueWork.runOnce();
+  assert.deepEqual(names(), ['main']);
+});
+
+test('an unused branch of "strata dev" expires although its endpoint never suspends', async () => {
+  const { world, at, create, names } = await worldWithBranch('plain', 10);
+  await using _ = world;
+  const branch = await create({ name: 'dev', expires_at: at(10), annotation: { [DEV_BRANCH_ANNOTATION]: 'true' } });
+  const [{ id }] = world.control.endpoints.records.ofBranch(branch.id) as [EndpointRow];
+  world.control.context.metadata.update('endpoints', id, { suspend_timeout_seconds: -1 });
+  await world.control.endpoints.lifecycle.wake(id);
+  world.nowMs += 10 * HOUR_MS;
   world.control.dueWork.runOnce();
   assert.deepEqual(names(), ['main']);
 });

@@ -105,6 +105,24 @@ export class BranchPoints {
     return lsn === undefined ? point : { ...point, lsn, isHead: false };
   }
 
+  /**
+   * Returns the LSN from which all states of the branch can be read and compared. It excludes expired history, a
+   * restricted ancestor's, an earlier major version's, and the copy with which the history began.
+   */
+  async firstLsn(branch: BranchRow): Promise<Lsn> {
+    const { metadata, storage } = this.#context;
+    let first = branch;
+    for (;;) {
+      const next = first.upgraded_lsn === null ? this.#ancestorOf(first) : undefined;
+      if (next === undefined || next.restricted > branch.restricted) break;
+      first = next;
+    }
+    const follow = followOfTimeline(metadata, first.timeline_id);
+    if (follow?.copied_lsn === null) throw uncopiedError(branch);
+    const { oldestLsn } = await storage.status(branch.timeline_id);
+    return Math.max(oldestLsn, startLsnOf(first), follow?.copied_lsn ?? 0);
+  }
+
   /** Rejects a point in a followed branch's history from before the initial copy of its source was complete. */
   #afterFirstCopy(branch: BranchRow, point: PointInHistory): PointInHistory {
     const follow = followOfTimeline(this.#context.metadata, point.branch.timeline_id);

@@ -199,11 +199,25 @@ export interface MergeRecord {
   readonly isPartial: boolean;
   /**
    * Set only if this record is an undo. It identifies the merge that was undone, by the end LSNs of that merge's commit
-   * records.
+   * records. It is empty for a revert.
    */
   readonly undoneLsns?: readonly Lsn[];
   /** The merge request whose approval ran this merge. */
   readonly requestId?: string | undefined;
+  /** The name of the user or API key that runs or approves the merge. */
+  readonly mergedBy?: string | null | undefined;
+  /** What a revert or an undo takes back. For a merge, what the reverts in its source have taken back. */
+  readonly reverted?: readonly RevertedCommits[];
+}
+
+/** What a revert has undone: the commits with `beforeLsn < LSN <= afterLsn`. */
+export interface RevertedCommits {
+  readonly beforeLsn: Lsn;
+  readonly afterLsn: Lsn;
+  /** The tables with selected rows. Absent if the revert had no selection. */
+  readonly tableOids?: readonly number[] | undefined;
+  /** True if a conflict was resolved by keeping a later change. */
+  readonly keepsSome?: boolean;
 }
 
 /** Stores the merge's record just before the merge commits, so that a crash after the commit cannot lose the record. */
@@ -246,6 +260,15 @@ export function recordMerge(metadata: Metadata, record: MergeRecord, commits: Re
         .where('after_lsn', '=', lsn),
     );
   }
+  for (const { afterLsn: lsn } of commits.values()) {
+    metadata.insert('merge_commits', {
+      timeline_id: into,
+      lsn,
+      kind: kindOf(record),
+      merged_by: record.mergedBy ?? null,
+      reverted: record.reverted?.length ? JSON.stringify(record.reverted) : null,
+    });
+  }
   if (undoneLsns !== undefined) return;
   for (const [at, database] of record.databases.entries()) {
     const xid = record.xids?.[at] ?? undefined;
@@ -265,6 +288,11 @@ export function recordMerge(metadata: Metadata, record: MergeRecord, commits: Re
     if (!isPartial) forgetCherryPicks(metadata, record, database);
     forgetOldCounterparts(metadata, record, database);
   }
+}
+
+function kindOf({ undoneLsns, isPartial }: MergeRecord): Tables['merge_commits']['kind'] {
+  if (undoneLsns !== undefined) return undoneLsns.length === 0 ? 'revert' : 'undo';
+  return isPartial ? 'cherry_pick' : 'merge';
 }
 
 function forgetOldCounterparts(metadata: Metadata, record: MergeRecord, database: string): void {
@@ -369,10 +397,13 @@ export function forgetMerges(metadata: Metadata, branch: BranchRow): void {
 
 /**
  * Deletes the records of merges whose target branch was removed, unless changes from that branch have reached a branch
- * that still exists.
+ * that still exists. Also deletes the records of the removed branch's commits.
  */
 export function forgetUnreachedMerges(metadata: Metadata): void {
   metadata.run(db.deleteFrom('merges').where('into_timeline_id', 'not in', reachedTimelines()));
+  metadata.run(
+    db.deleteFrom('merge_commits').where('timeline_id', 'not in', db.selectFrom('branches').select('timeline_id')),
+  );
 }
 
 /**

@@ -121,7 +121,7 @@ test('a developer loses the passwords and the running requests of a branch that 
   const { at, project, staging, developer, row } = await setUp(api);
   const { metadata, control } = api.world;
   const { branch } = await addBranch(api, project, { parent_id: staging.branch }, developer);
-  const access = new Access(metadata, metadata.byId('api_keys', developer.keyId)!, 'GET');
+  const access = new Access(metadata, metadata.byId('api_keys', developer.keyId)!);
   access.requireOnBranch('rows.read', project, branch);
   const point = { timelineId: row(branch).timeline_id, lsn: row(branch).ancestor_lsn };
   using scope = control.branches.temporary.scope('read');
@@ -168,12 +168,12 @@ test('a recovery warns of a password whose holder has lost access', async () => 
   const recover = (deleted: string) => api.ok(200, 'DELETE', deleted).then(() => warningsOf(`${deleted}/recover`));
   assert.doesNotMatch(await recover(path), /password/);
   await api.ok(200, 'PUT', `${at}/members/maria`, { role: 'viewer' });
-  assert.match(await recover(path), /strata reset-password old --role stratadb_owner/);
-  assert.match(await warningsOf(`${at}/snapshots/${id}/restore?name=back`), /reset-password back/);
+  assert.match(await recover(path), /strata roles reset-password stratadb_owner --branch old/);
+  assert.match(await warningsOf(`${at}/snapshots/${id}/restore?name=back`), /reset-password \S+ --branch back/);
   await api.ok(200, 'PUT', `${at}/members/maria`, { role: 'maintainer' });
   await api.ok(200, 'DELETE', `/api_keys/${maintainer.keyId}`);
   await api.ok(200, 'PATCH', `${at}/branches/${main.branch}`, { branch: { restricted: false, protected: false } });
-  assert.match(await recover(at), /reset-password old/);
+  assert.match(await recover(at), /reset-password \S+ --branch old/);
 });
 
 test('a change of sides stops the computes that share files across it, but never those of production', async () => {

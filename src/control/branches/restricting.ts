@@ -59,7 +59,7 @@ export async function restrictBranch(
       .where('init_source', '=', 'masked')
       .orderBy('created_at'),
   );
-  const rotate = `run "strata reset-password ${branch.name}" for each role`;
+  const rotate = `run "strata roles reset-password ROLE --branch ${branch.name}" for each role`;
   return {
     branches_with_rows: holders.map(({ id }) => id),
     branches_with_new_passwords: changed.map(({ id }) => id),
@@ -120,7 +120,7 @@ export function restrictionAdvice(metadata: Metadata): string[] {
     const options = `${branch.name} --project ${project.id}`;
     if (branch.restricted === 1) {
       const sharing = branch.protected === 1 ? sharingPasswords(metadata, branch) : [];
-      const advice = `run "strata reset-password ${options}" for each role`;
+      const advice = `run "strata roles reset-password ROLE --branch ${options}" for each role`;
       return about(sharing, `${name} is restricted, but shares a password with`).map((text) => `${text}; ${advice}`);
     }
     const ids = new Set([...admins.map(({ id }) => id), ...(members.get(project.id) ?? []).map((row) => row.user_id)]);

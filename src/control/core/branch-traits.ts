@@ -34,5 +34,5 @@ export function requireAllowed(
   label?: string,
 ): void {
   const trait = refusalsOf(metadata, branch)[operation];
-  if (trait !== undefined) throw refusal(operation, trait, label ?? `branch ${branch.name}`);
+  if (trait !== undefined) throw refusal(operation, trait, label ?? `branch ${branch.name}`, branch.restricted === 1);
 }

@@ -18,6 +18,8 @@ export interface SideFileKind {
   /** The format version, stored in `PRAGMA user_version`. A file with a newer version cannot be used. */
   readonly version: number;
   readonly schema: string;
+  /** Nullable columns that a file of an earlier release lacks. That release ignores them, so the version stays. */
+  readonly addedColumns?: readonly { readonly table: string; readonly name: string; readonly type: string }[];
 }
 
 export class SideFile {
@@ -91,7 +93,7 @@ function openOrReplace(path: string, kind: SideFileKind, log: Logger): DatabaseS
   }
 }
 
-function open(path: string, { version, schema }: SideFileKind): DatabaseSync {
+function open(path: string, { version, schema, addedColumns = [] }: SideFileKind): DatabaseSync {
   closeSync(openSync(path, 'a', 0o600)); // SQLite gives its -wal and -shm files the mode of the database file.
   const database = new DatabaseSync(path);
   try {
@@ -99,6 +101,10 @@ function open(path: string, { version, schema }: SideFileKind): DatabaseSync {
     const { user_version: found } = database.prepare('PRAGMA user_version').get() as { user_version: number };
     if (found > version) throw new Error(`the file was created by a newer version of Strata (format version ${found})`);
     if (found === 0) database.exec(`BEGIN; ${schema}; PRAGMA user_version = ${version}; COMMIT`);
+    const columnNamed = database.prepare('SELECT 1 FROM pragma_table_info(?) WHERE name = ?');
+    for (const { table, name, type } of addedColumns) {
+      if (columnNamed.get(table, name) === undefined) database.exec(`ALTER TABLE ${table} ADD ${name} ${type}`);
+    }
     return database;
   } catch (error) {
     database.close();

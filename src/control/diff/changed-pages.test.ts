@@ -40,3 +40,22 @@ test('a diff tracks a limited number of changed rows, and reads whole pages beyo
   for (const [start, end] of whole) counts.fill(3, start, end);
   assert(counts.every((count, blk) => count === 3 || blk % 2 === 1));
 });
+
+test('a diff compares only a sample of the pages in which all rows changed, and all other pages', async () => {
+  const denseEnd = 10_000;
+  let comparedCount = 0;
+  class DenseStart extends ManyRows {
+    override async changedRows({ ranges }: ChangedRowsRequest): Promise<ChangedRows> {
+      const dense = ranges.flatMap(([start, end]) =>
+        start < denseEnd ? [[start, Math.min(end, denseEnd)] as const] : [],
+      );
+      for (const [start, end] of dense) comparedCount += end - start;
+      return { whole: dense, places: [] };
+    }
+  }
+  const [before, after] = [100, 200].map((lsn) => ({ timeline_id: String(lsn), ancestor_lsn: lsn }) as BranchRow);
+  const { changed } = await changedPages(new DenseStart(), before!, after!);
+  assert(typeof changed !== 'string');
+  assert.deepEqual(await changed.rows(fileKey(5, 100)), { whole: [[0, denseEnd]], places: [] });
+  assert(comparedCount < denseEnd / 2, `${comparedCount} pages`);
+});

@@ -1,6 +1,6 @@
 /** Asks storage which pages and rows were written since two branches diverged. */
 import type { BranchPoint, Storage } from '../../api/control.ts';
-import type { BlockPosition, ChangedRows } from '../../api/pageserver.ts';
+import type { BlockPosition, ChangedRows, ChangedRowsRequest } from '../../api/pageserver.ts';
 import { type ChangedPages, fileKey, type RowComparison } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { joinRanges, type Range, splitRanges } from '../../base/ranges.ts';
@@ -22,6 +22,9 @@ interface ChangedFile {
 
 /** Maximum number of blocks in one `changedRows` request. */
 const BLOCKS_MAX = 4096;
+/** A request for at least `SAMPLED_MIN` blocks is first tried on one block in `SAMPLED_EACH`. */
+const SAMPLED_MIN = 1024;
+const SAMPLED_EACH = 32;
 
 /**
  * Maximum number of changed block ranges per relation file in a diff. Beyond it, ranges are coalesced, so unchanged
@@ -135,7 +138,7 @@ class Changed implements ChangedPages {
     let left = BLOCKS_MAX;
     for (const [file, sides] of this.#sides) {
       if (!sides.some(({ isTable, fork }) => isTable && fork.rel >= FIRST_NORMAL_OID)) continue;
-      left -= this.blocks(file).reduce((sum, [start, end]) => sum + end - start, 0);
+      left -= blockCount(this.blocks(file));
       if (left >= 0) void this.rows(file);
     }
   }
@@ -161,7 +164,7 @@ class Changed implements ChangedPages {
     for (const { point, fork, ranges, withOpen } of sides) {
       const request = { timelineId: point.timelineId, fork, fromLsn: this.#commonLsn, toLsn: point.lsn, withOpen };
       for (const some of splitRanges(joinRanges(ranges), BLOCKS_MAX)) {
-        const found = await this.#storage.changedRows({ ...request, ranges: some });
+        const found = await this.#changedRows({ ...request, ranges: some });
         whole.push(...found.whole);
         for (const [block, item] of found.places) {
           const place = block * ITEMS_MAX + item;
@@ -181,6 +184,23 @@ class Changed implements ChangedPages {
       places: Array.from(places, (place) => [Math.floor(place / ITEMS_MAX), place % ITEMS_MAX] as const),
     };
   }
+
+  /** If a sample shows that the pages must be read in full anyway, storage need not rebuild and compare all of them. */
+  async #changedRows(request: ChangedRowsRequest): Promise<ChangedRows> {
+    if (blockCount(request.ranges) >= SAMPLED_MIN) {
+      const sample = Array.from(splitRanges(request.ranges, SAMPLED_EACH), ([first]): Range => [
+        first![0],
+        first![0] + 1,
+      ]);
+      const { whole } = await this.#storage.changedRows({ ...request, ranges: sample });
+      if (blockCount(whole) === sample.length) return { whole: request.ranges, places: [] };
+    }
+    return this.#storage.changedRows(request);
+  }
+}
+
+function blockCount(ranges: readonly Range[]): number {
+  return ranges.reduce((sum, [start, end]) => sum + end - start, 0);
 }
 
 /**

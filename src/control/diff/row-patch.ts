@@ -13,9 +13,9 @@ import {
   LARGE_OBJECTS,
   type RowChange,
 } from '../../api/row-comparison.ts';
+import { constraintsChecked, withoutEffects } from '../../merge/repair/patch-guards.ts';
 import { deleteOneRow, literal, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import type { ComparedBranches } from './branch-rows.ts';
-import { constraintsChecked, withoutEffects } from './patch-guards.ts';
 
 /**
  * Maximum number of rows per statement. Within one statement, the rows of a self-referencing table can be in any order.

@@ -58,7 +58,7 @@ test('updating an endpoint with the size limits that the API returned changes no
   assert.deepEqual(await sendBack(), [0.25, 2, 2]);
 });
 
-test("new endpoints get the project's default size limits", async () => {
+test("new endpoints show the project's default size limits", async () => {
   await using api = new Api();
   const { path, endpoint } = await shop(api, { autoscaling_limit_min_cu: 0.5, autoscaling_limit_max_cu: 4 });
   assert.deepEqual(sizeOf(endpoint), [0.5, 4, 4]);

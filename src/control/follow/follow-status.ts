@@ -111,7 +111,7 @@ export function examineFollows(parts: StatusParts, access: Access): Finding[] {
 function problemsOf({ state, error, failing_since: since, ...follow }: Follow): (readonly [string, string])[] {
   const { project_id: id, retained_wal_bytes: retained = 0, safe_wal_bytes: safe } = follow;
   const holds = `its source keeps ${formatBytes(retained)} of WAL for the slot ${follow.slot_name}`;
-  const orEnd = `or end following with "strata unfollow ${id}"`;
+  const orEnd = `or end following with "strata follow stop ${id}"`;
   if (state === 'stopped') return [[`has stopped following: ${error}`, `run "strata follow copy ${id}", ${orEnd}`]];
   if (since !== undefined) {
     const next = `fix the cause, change the connection string with "strata follow update ${id}", ${orEnd}`;

@@ -1,10 +1,11 @@
 /** Deletes branches whose expiry time has passed, children before their parents (branches/branch-expiry.ts). */
-import { DEV_BRANCH_ANNOTATION } from '../../api/settings/dev-branches.ts';
 import { parentOf, renewedExpiry } from '../branches/branch-expiry.ts';
 import type { ControlContext } from '../core/context.ts';
+import { isDevBranch } from '../endpoints/isolation.ts';
+import { effectiveSuspendTimeout, NEVER_SUSPEND } from '../endpoints/suspend.ts';
 import { IS_VISIBLE } from '../metadata/conditions.ts';
 import { db } from '../metadata/query.ts';
-import type { BranchRow } from '../metadata/metadata.ts';
+import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 import { branchDeletion, auditAutomaticChange } from '../audit/automatic-changes.ts';
 import type { DeletedBranches } from './deleted-branches.ts';
 
@@ -51,18 +52,20 @@ function postponeIfUsed(context: ControlContext, branch: BranchRow): boolean {
 }
 
 function isRenewable(branch: BranchRow): boolean {
-  return DEV_BRANCH_ANNOTATION in (JSON.parse(branch.annotation) as object) && branch.owner_key_id === null;
+  return isDevBranch(branch) && branch.owner_key_id === null;
 }
 
 /** The use of a renewable child counts too. */
 function lastUseMs(context: ControlContext, { id }: BranchRow): number {
-  const { metadata, now } = context;
+  const { metadata, config, now } = context;
+  // `last_active` lags a little. An endpoint that can suspend is in use for as long as it runs.
+  const isInUse = ({ state, suspend_timeout_seconds: seconds }: EndpointRow): boolean =>
+    state === 'active' && effectiveSuspendTimeout(seconds, config.suspendTimeoutSeconds) !== NEVER_SUSPEND;
   const endpoints = metadata.all(db.selectFrom('endpoints').selectAll().where('branch_id', '=', id));
   const children = metadata.all(db.selectFrom('branches').selectAll().where('parent_id', '=', id).where(IS_VISIBLE));
   return Math.max(
     0,
-    // An endpoint that never suspends does not record its activity.
-    ...endpoints.map((each) => (each.state === 'active' ? now() : (each.last_active ?? 0))),
+    ...endpoints.map((each) => (isInUse(each) ? now() : (each.last_active ?? 0))),
     ...children.filter(isRenewable).map((child) => lastUseMs(context, child)),
   );
 }

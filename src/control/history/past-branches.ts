@@ -28,8 +28,8 @@ export interface PointOfBranch extends PointOptions {
    */
   readonly timelineId?: string;
   /**
-   * Set if a merge commits at this LSN, and the internal branch must show the state just before that merge. The merge's
-   * prepared transactions are then rolled back in the internal branch.
+   * Set if the internal branch must show only what has committed at this LSN, as just before a merge. All prepared
+   * transactions, including a merge's, are then rolled back in the internal branch.
    */
   readonly isBeforeMerge?: true;
   /**

@@ -1,5 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { DEV_BRANCH_ANNOTATION } from '../../api/settings/dev-branches.ts';
 import type { ScheduleItem, SnapshotUpdateOptions } from '../../api/v2/snapshots.ts';
 import { lastDueMs } from './backup-schedule.ts';
 import { fails, World } from '../../../test/harness/fake-world.ts';
@@ -144,6 +145,19 @@ test('finalizing a snapshot restore preserves the default flag, sequence ranges 
   }
   assert(restored.ids_ahead > 0);
   assert.equal(branches.get(project.id, dev.id).copies_subscriptions, 1);
+});
+
+test('finalizing a snapshot restore keeps the development base, and the owner of a dev branch', async () => {
+  const { world, project, main, id } = await worldWithSnapshot();
+  await using _ = world;
+  const { context, snapshots, branches } = world.control;
+  const { metadata } = context;
+  metadata.update('projects', project.id, { settings: JSON.stringify({ development_base_id: main.id }) });
+  const annotation = JSON.stringify({ [DEV_BRANCH_ANNOTATION]: 'true' });
+  metadata.update('branches', main.id, { annotation, owner_user_id: 'ada', owner_name: 'ada' });
+  const { branch } = await snapshots.restore(project, id, { finalize_restore: true });
+  assert.deepEqual(JSON.parse(metadata.byId('projects', project.id)!.settings), { development_base_id: branch.id });
+  assert.equal(branches.get(project.id, branch.id).owner_user_id, 'ada');
 });
 
 test('a request fails if a snapshot restore replaces its branch while the request runs', async () => {

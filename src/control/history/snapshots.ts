@@ -27,7 +27,7 @@ import { sequenceOffsetAt } from '../branches/disjoint-sequences.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { areSeparate, haveSameOwner } from '../endpoints/isolation.ts';
+import { areSeparate, haveSameOwner, isDevBranch } from '../endpoints/isolation.ts';
 import { newBranchId, newSnapshotId } from '../core/ids.ts';
 import { auditAutomaticChange, auditScheduledSnapshot, snapshotDeletion } from '../audit/automatic-changes.ts';
 import { backupName } from './restores.ts';
@@ -361,6 +361,8 @@ export class Snapshots {
     const snapshot = metadata.get(heldBy('snapshot', restored.restored_from));
     const restricted = Math.max(replaced.restricted, restored.restricted);
     const isSeparate = areSeparate(metadata, restored, replaced);
+    // `strata dev` works only on its user's own branch.
+    const keepsOwner = isDevBranch(replaced) && replaced.owner_key_id === null && restricted === 0;
     const ownSnapshot = snapshot?.parent_id === replaced.id ? snapshot : undefined;
     metadata.update('branches', replaced.id, {
       name: oldName,
@@ -392,6 +394,7 @@ export class Snapshots {
       }),
       ids_apart: replaced.ids_apart,
       annotation: replaced.annotation,
+      ...(keepsOwner && { owner_user_id: replaced.owner_user_id, owner_name: replaced.owner_name }),
       expires_at: restricted === 1 ? null : replaced.expires_at,
       ttl_seconds: restricted === 1 ? null : replaced.ttl_seconds,
       restore_status: 'finalized',
@@ -443,10 +446,16 @@ export class Snapshots {
 
   /**
    * Moves the child branches (including deleted ones), masked branches, snapshots and pending restores of `replaced` to
-   * `restored`. They thus stay with the branch name, as they do after an in-place restore.
+   * `restored`. They thus stay with the branch name, as they do after an in-place restore. So does the role of the
+   * project's development base.
    */
   #moveReferences(replaced: BranchRow, restored: BranchRow): void {
     const { metadata } = this.#context;
+    const settings = JSON.parse(metadata.byId('projects', replaced.project_id)!.settings) as Record<string, unknown>;
+    if (settings['development_base_id'] === replaced.id) {
+      const moved = { ...settings, development_base_id: restored.id };
+      metadata.update('projects', replaced.project_id, { settings: JSON.stringify(moved) });
+    }
     const branches = db.updateTable('branches');
     metadata.run(branches.set({ schema_source_id: restored.id }).where('schema_source_id', '=', replaced.id));
     metadata.run(

@@ -13,11 +13,12 @@ const TEXT_ROUTES = new Set([
   'GET /logs/:log',
   'GET /backup_source/object',
   'POST /scrub',
+  'POST /projects/:project/branches/:branch/repair_script',
   'GET /timelines/:timeline/wal',
 ]);
 
-/** These routes need a real Postgres to follow, so test/end-to-end/follow/ validates their responses. */
-const NEEDS_SOURCE = /^POST \/follows|\/follow\b/;
+/** These routes need a real Postgres to follow or real WAL, so end-to-end tests validate their responses. */
+const NEEDS_SOURCE = /^POST \/follows|\/(follow|commits|write_counts|row_history|bisect)\b/;
 
 /**
  * Calls every route that only Strata has. `Api` validates the responses against Strata's OpenAPI document. Add new
@@ -38,6 +39,7 @@ test('every route is specified by Neon or Strata, and responds as specified', as
   await api.ok(200, 'GET', '/audit_log?limit=1');
   await api.ok(200, 'PATCH', '/audit_log', { retention_days: 90 });
   await api.ok(200, 'POST', '/doctor');
+  await api.ok(200, 'GET', '/doctor/blockers');
   await api.ok(200, 'PATCH', '/allowed_extensions', { allow: ['hypopg'] });
   await api.ok(200, 'GET', '/allowed_extensions');
   await api.ok(200, 'GET', '/recovery_key');
@@ -64,6 +66,7 @@ test('every route is specified by Neon or Strata, and responds as specified', as
 
   const [endpoint] = created['endpoints'] as [{ id: string }];
   await api.ok(200, 'GET', `${project}/endpoints/${endpoint.id}/metrics`);
+  await api.ok(200, 'GET', `${branch}/metrics`);
   await api.ok(200, 'GET', `${project}/storage/history`);
   await api.ok(200, 'GET', '/follows');
   await api.ok(200, 'GET', '/builds');
@@ -102,6 +105,10 @@ test('every route is specified by Neon or Strata, and responds as specified', as
     await api.refused(400, ['rows'], 'POST', `${branch}/merge`, { merge: { source_branch_id: other.id, rows } });
   }
   await api.refused(400, ['cannot undo part of a merge'], 'POST', `${branch}/merge`, { merge: part });
+  await api.ok(200, 'POST', `${branch}/revert`, { revert: { since: now, rows: 1 } });
+  for (const revert of [{}, { until: now }, { commit_id: '000000-1', since: now }]) {
+    await api.refused(400, ['either commit_id'], 'POST', `${branch}/revert`, { revert });
+  }
 
   await api.ok(200, 'POST', `${project}/merge_request_previews`, { source_branch_id: other.id, branch_id: id });
   const requests = `${project}/merge_requests`;

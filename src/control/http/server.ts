@@ -37,6 +37,7 @@ import type { Control } from '../control.ts';
 import { registerClientPackage } from './client-package.ts';
 import { registerConsole } from './console-files.ts';
 import { restrictionAdvice } from '../branches/restricting.ts';
+import { Blockers } from '../blockers.ts';
 import { examine, restartAdvice, unexamined } from '../doctor.ts';
 import { registerDatabaseImports } from '../projects/routes/database-import-routes.ts';
 import { registerEvents } from '../usage/routes/events-route.ts';
@@ -63,7 +64,9 @@ import { registerEndpoints } from '../endpoints/routes/endpoint-routes.ts';
 import { registerOperations } from '../core/routes/operation-routes.ts';
 import { registerMasks } from '../masks/routes/mask-routes.ts';
 import { registerMerges } from '../merge/routes/merge-routes.ts';
+import { registerReverts } from '../merge/routes/revert-routes.ts';
 import { registerRecordings } from '../merge/routes/recording-routes.ts';
+import { registerCommits } from '../commits/routes/commit-routes.ts';
 import { registerRowComparison } from '../diff/routes/row-routes.ts';
 import { registerSchemas } from '../diff/routes/schema-routes.ts';
 import { registerShards } from '../shards/routes/shard-routes.ts';
@@ -232,9 +235,11 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       registerShards(api);
       registerStorage(api);
       registerRowComparison(api);
+      registerCommits(api);
       registerRecordings(api);
       registerMergeRequests(api);
       registerMerges(api);
+      registerReverts(api);
       registerAnonymizedBranches(api);
       registerMasks(api);
       registerEvents(api, [control.context.metadata, options.databaseImports], options.history);
@@ -263,6 +268,8 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       };
       api.serve('GET /doctor', ({ access }) => report(access, false));
       api.serve('POST /doctor', ({ access }) => report(access, true));
+      const blockers = new Blockers(control);
+      api.serve('GET /doctor/blockers', async ({ access }) => ({ findings: await blockers.list(access) }));
     },
     { prefix: '/api/v2' },
   );

@@ -1,6 +1,6 @@
 /**
  * Merges the changes that a source branch made since the merge base into a target branch. Also previews and undoes
- * merges.
+ * merges, and reverts commits.
  */
 import type { Job } from '../../api/jobs/job.ts';
 import type { CommitPoint, MergeConflictKind, MergeEnd, MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
@@ -16,6 +16,7 @@ import {
   recordMerge,
   resolveConflicts,
   resolvedConflicts,
+  type RevertedCommits,
   startedMerges,
   undoableFastForward,
   undoableMerges,
@@ -30,6 +31,7 @@ import { vacuumAfterUse } from '../scaling/temporary-vacuum.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { rulesOf } from './default-rules.ts';
 import { renumberedAgain } from './earlier-merges.ts';
+import { mergedReverts, repetitionOf } from './earlier-reverts.ts';
 import { canFastForward, fastForward, undoFastForward } from './fast-forward.ts';
 import { findBase, type History } from './merge-base.ts';
 import { MergeGraph } from './merge-graph.ts';
@@ -75,10 +77,11 @@ export async function mergeBranch(
     source: parts.branches.refuseReplaced(pair.source),
     branch: parts.branches.refuseReplaced(pair.branch),
   });
-  if (pair.source.id === pair.branch.id) {
+  const isRevert = options.reverted !== undefined;
+  if (pair.source.id === pair.branch.id && !isRevert) {
     throw new StrataError('bad-request', `branch ${pair.branch.name} cannot be merged into itself`);
   }
-  if (options.undo === true && options.pick !== undefined) {
+  if (options.undo === true && options.pick !== undefined && !isRevert) {
     throw new StrataError('bad-request', 'cannot undo part of a merge: omit cherry_pick');
   }
   const { settle, resolver = '' } = options;
@@ -132,7 +135,7 @@ function refuseRestored({ branches }: MergeParts, pair: MergedPair): void {
 
 async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeTerms): Promise<BranchMerge> {
   const { preview: isPreview = false, undo: isUndo = false } = options;
-  checkTraits(parts, pair, options);
+  if (options.reverted === undefined) checkTraits(parts, pair, options);
   for (const each of [pair.source, pair.branch]) parts.branches.shardLocks.rejectBusy(each);
   const action = `merge ${pair.source.name} into ${pair.branch.name}`;
   const { points } = parts.branches;
@@ -204,17 +207,19 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
   const { metadata, storage, merger, now } = parts.context;
   const { source, branch } = pair;
   const { pick, undo, prefer, preview: isPreview = false, resolver = '', isReviewed, approval, job } = options;
+  const { reverted, writeScript } = options;
   const copied = options.standIn ?? branch;
   const isSharded = currentLayout(metadata, copied) !== undefined;
   const { names, isOneOfSeveral } = await mergedDatabases(parts, { source, branch: copied }, options);
   const lsn = await storage.headLsn(copied.timeline_id);
-  const undone = undo === true ? findUndoable(parts, pair, options.db_name) : undefined;
-  const databasePoints =
-    undone === undefined
+  const undone = undo !== true ? undefined : reverted ? [] : findUndoable(parts, pair, options.db_name);
+  const databasePoints = reverted
+    ? await revertingPoints(parts, branch, names, reverted, options)
+    : undone === undefined
       ? await Promise.all(names.map((database) => pointsOf(parts, pair, database, approval?.sourceLsn)))
-      : undone.map((each) => undoingPoints(parts, pair, each));
+      : await Promise.all(undone.map((each) => undoingPoints(parts, pair, each, options)));
   const rowless = new Map<string, RowMerge['withoutRows']>();
-  for (const { database, history } of databasePoints) {
+  for (const { database, history } of reverted ? [] : databasePoints) {
     const isRowless =
       isSharded || branch.follow_method !== null || (history.isSchemaOnly === true && pick === undefined);
     if (isRowless) rowless.set(database, await rowlessTerms(parts, pair, database, options));
@@ -222,7 +227,7 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
   const groups = [...Map.groupBy(databasePoints, ({ points }) => JSON.stringify(points)).values()];
   const settled = approval?.resolutions ?? resolvedConflicts(metadata, pair, resolver);
   const common = {
-    ...{ prefer, pick, isOneOfSeveral, settled, isReviewed, listedRows: options.rows },
+    ...{ prefer, pick, isOneOfSeveral, settled, isReviewed, listedRows: options.rows, writeScript },
     ...rulesOf(options),
   };
   if (!isPreview && undo !== true) {
@@ -265,6 +270,9 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
         ...{ isSchemaOnly: rowless.has(database), withoutRows: rowless.get(database) },
       })),
     );
+    const ranges = reverted ? [reverted] : undone?.map(rangeOf);
+    const hasReverts = ranges === undefined && !isPreview && rowless.size === 0;
+    const reverts = hasReverts ? await mergedReverts(parts, source, compared[0]!.compared.baseLsn) : [];
     const record = (outcomes: readonly MergeOutcome[]): MergeRecord => ({
       ...{
         from_timeline_id: source.timeline_id,
@@ -277,6 +285,8 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
       remembered: outcomes.flatMap(({ isLeftOut, remembered = [] }) => (isLeftOut ? [] : [remembered])),
       xids: outcomes.flatMap(({ isLeftOut, xid = null }) => (isLeftOut ? [] : [xid])),
       ...{ merged_at: now(), isPartial: pick !== undefined, requestId: approval?.requestId },
+      mergedBy: approval ? metadata.byId('merge_requests', approval.requestId)?.closed_by : options.mergedBy,
+      reverted: ranges?.map((range) => revertedBy(outcomes, range, pick !== undefined)) ?? reverts,
       ...(undone === undefined ? {} : { undoneLsns: undone.map(({ after_lsn: after }) => after) }),
     });
     const verify = async (outcomes: readonly MergeOutcome[]) =>
@@ -328,6 +338,19 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
     }));
     return { databases, sourceLsn, lsn, resolutions: settled };
   });
+}
+
+function rangeOf(merge: UndoableMerge): RevertedCommits {
+  return { beforeLsn: merge.before_lsn, afterLsn: merge.after_lsn };
+}
+
+function revertedBy(outcomes: readonly MergeOutcome[], range: RevertedCommits, isPicked: boolean): RevertedCommits {
+  const resolutions = outcomes.flatMap(({ resolved = [] }) => resolved.map(({ resolution }) => resolution));
+  return {
+    ...{ beforeLsn: range.beforeLsn, afterLsn: range.afterLsn },
+    tableOids: isPicked ? outcomes.flatMap(({ remembered = [] }) => remembered.map(({ oid }) => oid)) : undefined,
+    keepsSome: resolutions.some((each) => 'take' in each && each.take === 'ours'),
+  };
 }
 
 /**
@@ -413,17 +436,15 @@ async function commitsOf(
 async function mergedDatabases(
   { endpoints, catalog }: MergeParts,
   { source, branch }: MergedPair,
-  { db_name: asked, pick }: MergeOptions,
+  { db_name: asked, pick, reverted, writeScript }: MergeTerms,
 ): Promise<{ readonly names: readonly string[]; readonly isOneOfSeveral: boolean }> {
   await Promise.all([endpoints.catalogSync.refreshOrWake(branch), endpoints.catalogSync.refreshOrWake(source)]);
   const names = catalog.databases(branch.id).map(({ name }) => name);
   const isOneOfSeveral = names.length > 1;
   if (asked !== undefined) return { names: [catalog.database(branch.id, asked).name], isOneOfSeveral };
-  if (pick !== undefined && isOneOfSeveral) {
-    throw new StrataError(
-      'bad-request',
-      `a cherry-pick applies to one database: specify db_name (${names.join(', ')})`,
-    );
+  if ((pick ?? writeScript) !== undefined && isOneOfSeveral) {
+    const subject = writeScript ? 'a repair script' : reverted ? 'a selection of tables' : 'a cherry-pick';
+    throw new StrataError('bad-request', `${subject} applies to one database: specify db_name (${names.join(', ')})`);
   }
   const others = catalog.databases(source.id).map(({ name }) => name);
   return { names: [...new Set([...names, ...others])], isOneOfSeveral };
@@ -432,7 +453,7 @@ async function mergedDatabases(
 interface MergePoints {
   readonly database: string;
   readonly points: ComparedPoints;
-  readonly history: History & Pick<RowMerge, 'isUndo'>;
+  readonly history: History & Pick<RowMerge, 'isUndo' | 'revertName' | 'earlierReverts'>;
 }
 
 /** `lsn` is the state of the source to merge. The default is its head. */
@@ -464,15 +485,44 @@ function findUndoable(
   throw new StrataError('not-found', `there is no recorded merge of ${source.name} into ${branch.name} to undo`);
 }
 
+/** Returns the inputs of a merge that reverts commits. Its merge base is the state after them. */
+async function revertingPoints(
+  parts: MergeParts,
+  branch: BranchRow,
+  databases: readonly string[],
+  range: NonNullable<MergeTerms['reverted']>,
+  options: MergeTerms,
+): Promise<MergePoints[]> {
+  if (range.timelineId !== branch.timeline_id) {
+    throw new StrataError('conflict', `branch ${branch.name} was restored meanwhile, so nothing was reverted`);
+  }
+  const isIsolated = branch.restricted === 1 || isIsolatedByKey(parts.context.metadata, branch);
+  const points = { base: { ...range.after, isIsolated }, changed: { ...range.before, isIsolated } };
+  const repetition = await repetitionOf(parts, branch, range, options);
+  return databases.map((database) => ({
+    database,
+    points,
+    history: { isTargetOfBase: true, isUndo: true, revertName: range.revertName, ...repetition },
+  }));
+}
+
 /**
  * Returns the inputs of a merge that undoes `merge`. Its merge base is the target's state just after the original
  * merge. Its source is the target's state just before the original merge.
  */
-function undoingPoints({ context: { metadata } }: MergeParts, pair: MergedPair, merge: UndoableMerge): MergePoints {
+async function undoingPoints(
+  parts: MergeParts,
+  pair: MergedPair,
+  merge: UndoableMerge,
+  options: MergeTerms,
+): Promise<MergePoints> {
+  const { metadata } = parts.context;
   const branchId = pair.branch.id;
   const base = { branchId, lsn: formatLsn(merge.after_lsn) };
   const changed = { branchId, lsn: formatLsn(merge.before_lsn), isBeforeMerge: true } as const;
   const graph = new MergeGraph(metadata, pair, merge.db_name);
-  const history = { isTargetOfBase: true, isUndo: true, earlier: renumberedAgain(metadata, graph, pair, merge) };
+  const earlier = renumberedAgain(metadata, graph, pair, merge);
+  const repetition = await repetitionOf(parts, pair.branch, rangeOf(merge), options);
+  const history = { isTargetOfBase: true, isUndo: true, earlier, ...repetition };
   return { database: merge.db_name, points: { base, changed }, history };
 }

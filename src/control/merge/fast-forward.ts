@@ -230,7 +230,7 @@ function notesOnSource({ catalog, endpoints }: MergeParts, { source, branch }: M
         : `role ${name} keeps ${canLogIn ? 'NOLOGIN' : 'LOGIN'} in ${branch.name}`;
     }
     if (verifier === '' || own.some((role) => role.scram_verifier === verifier)) return [];
-    const command = `strata reset-password ${quoteForShell(branch.name)} --role ${quoteForShell(name)}`;
+    const command = `strata roles reset-password ${quoteForShell(name)} --branch ${quoteForShell(branch.name)}`;
     return `role ${name} is created without its password: run "${command}"`;
   });
   const subscriptions = (JSON.parse(endpoints.records.subscriptionsOf(source.id)) as string[]).map(

@@ -1,9 +1,10 @@
 /** The dependencies and result types that merges and fast-forwards share. */
 import type { Job } from '../../api/jobs/job.ts';
-import type { MergeOutcome, Settlement } from '../../api/row-comparison.ts';
+import type { MergeOutcome, RowMerge, Settlement } from '../../api/row-comparison.ts';
 import type { MergeOptions } from '../../api/v2/merges.ts';
 import type { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
+import type { CommitRange } from '../commits/resolve-commits.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
 import type { Restores } from '../history/restores.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
@@ -21,6 +22,8 @@ export interface MergeParts extends DiffParts {
 export interface MergeTerms extends MergeOptions {
   /** Whose stored conflict resolutions the merge uses and changes. The default is the installation's owner. */
   readonly resolver?: string;
+  /** The name of the user or API key that asks for the merge. */
+  readonly mergedBy?: string;
   /** For an author's preview, the branch on whose copy the merge runs (request-previews.ts). It can be the target. */
   readonly standIn?: BranchRow;
   /** True for the review or the approval of a merge request (`RowMerge.isReviewed`). It never fast-forwards. */
@@ -28,6 +31,9 @@ export interface MergeTerms extends MergeOptions {
   /** For a preview that only searches a script for masked values (`RowlessTerms.script`). */
   readonly script?: string;
   readonly approval?: Approval;
+  /** With `undo`, the commits to revert instead of the last merge (reverts.ts). The source is then the target. */
+  readonly reverted?: CommitRange & Required<Pick<RowMerge, 'revertName'>>;
+  readonly writeScript?: RowMerge['writeScript'];
   /** Absent for a preview. */
   readonly job?: Job;
 }

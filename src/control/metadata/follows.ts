@@ -42,7 +42,7 @@ export function methodLeftBy(metadata: Metadata, branch: BranchRow): FollowMetho
   if (branch.follow_method !== null) return undefined;
   const last = lastFollowOf(metadata, branch.project_id);
   // After a cutover, the physically followed timeline replaces production, so it keeps production's passwords. After
-  // `unfollow`, production is still in use.
+  // `follow stop`, production is still in use.
   const isProduction = last?.stop_reason === CUT_OVER && last.timeline_id === branch.timeline_id;
   return isProduction && last.method === 'physical' ? undefined : last?.method;
 }

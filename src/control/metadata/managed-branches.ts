@@ -21,6 +21,16 @@ export function refreshAround(metadata: Metadata, { timelineId, lsn }: BranchPoi
   )?.from_lsn;
 }
 
+/** Returns the refresh of a masked branch that has written the WAL record which ends at the point, if any. */
+export function refreshWith(metadata: Metadata, { timelineId, lsn }: BranchPoint) {
+  return metadata.get(
+    refreshesOf(timelineId)
+      .select('to_lsn')
+      .where('from_lsn', '<', lsn)
+      .where((eb) => eb('to_lsn', 'is', null).or('to_lsn', '>=', lsn)),
+  );
+}
+
 /**
  * Returns the LSN at which an unfinished refresh of this masked timeline began. That refresh may have partly committed.
  */

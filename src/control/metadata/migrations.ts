@@ -754,4 +754,15 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE branches ADD COLUMN pg_build TEXT;
   CREATE INDEX branches_without_build ON branches (pg_version) WHERE pg_build IS NULL;
   `,
+  // This migration adds the commits of merges and reverts, with who has run or approved them.
+  `
+  CREATE TABLE merge_commits (
+    timeline_id TEXT NOT NULL,
+    lsn INTEGER NOT NULL,
+    kind TEXT NOT NULL,
+    merged_by TEXT,
+    reverted TEXT
+  ) STRICT;
+  CREATE INDEX merge_commits_lsn ON merge_commits (timeline_id, lsn);
+  `,
 ];

@@ -393,6 +393,13 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
     remembered: 'string | null',
     undone_lsn: 'number | null',
   },
+  merge_commits: {
+    timeline_id: 'string',
+    lsn: 'number',
+    kind: 'string',
+    merged_by: 'string | null',
+    reverted: 'string | null',
+  },
 };
 
 const KINDS: Readonly<Record<string, string>> = { TEXT: 'string', INTEGER: 'number', REAL: 'number', BLOB: 'bytes' };

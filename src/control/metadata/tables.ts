@@ -19,6 +19,7 @@ export interface Tables extends HistoryTables {
   readonly restores: RestoresTable;
   readonly merges: MergesTable;
   readonly started_merges: StartedMergesTable;
+  readonly merge_commits: MergeCommitsTable;
   readonly row_transfers: RowTransfersTable;
   readonly ids_moves: IdsMovesTable;
   readonly settled_conflicts: SettledConflictsTable;
@@ -239,6 +240,21 @@ interface MergesTable {
    * column or its data was discarded.
    */
   readonly remembered: string | null;
+}
+
+/**
+ * One row per commit that a merge, an undo or a revert has written, for the history. Unlike a row of `merges`, it
+ * remains when the merge's source is deleted.
+ */
+interface MergeCommitsTable {
+  readonly timeline_id: string;
+  /** The end of the commit record. */
+  readonly lsn: number;
+  readonly kind: 'merge' | 'cherry_pick' | 'undo' | 'revert';
+  /** The name of the user or API key that ran or approved it. */
+  readonly merged_by: string | null;
+  /** `MergeRecord.reverted` as JSON, unless it is empty. */
+  readonly reverted: string | null;
 }
 
 /** From `into_lsn` on, one timeline can have rows that another had at `from_lsn` (access/lineage.ts). */
@@ -525,7 +541,7 @@ interface FollowsTable {
   /** When the source failed over. Only releases before 0.8.0 use it; `leftover_slots` has replaced it. */
   readonly failed_over_at: number | null;
   /**
-   * When the timeline stopped being a followed one: at a cutover, at `unfollow`, or when a new copy of the source
+   * When the timeline stopped being a followed one: at a cutover, at `follow stop`, or when a new copy of the source
    * replaced it and it was kept as a backup.
    */
   readonly ended_at: number | null;

@@ -35,8 +35,8 @@ export class DeletedProjects {
   refuseProtected({ id, name, deleted_at: deletedAt }: ProjectRow): void {
     const branch = deletedAt === null ? this.#branches.all(id).find((each) => each.protected === 1) : undefined;
     if (branch === undefined) return;
-    const request = `PATCH /projects/${id}/branches/${branch.id} {"branch": {"protected": false}}`;
-    const advice = `unprotect the branch first, in the console or with ${request}`;
+    const verb = branch.restricted === 1 ? 'unrestrict --unprotect' : 'unprotect';
+    const advice = `first run "strata branches ${verb} ${branch.id} --project ${id}"`;
     throw new StrataError(
       'protected',
       `branch ${branch.name} is protected, so project ${name} cannot be deleted: ${advice}`,

@@ -41,6 +41,7 @@ const OTHERS: Readonly<Record<string, string>> = {
   code: 'none',
   command: 'export',
   shard: 's1',
+  commit: 'aaaaaa-1000000',
   timeline: 'a'.repeat(32),
 };
 

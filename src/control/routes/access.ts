@@ -63,10 +63,10 @@ export function requireOperation(request: FastifyRequest, { branches, endpoints,
 }
 
 function authorize(request: FastifyRequest, { apiKeys, context: { metadata } }: Control): void {
-  const { config, url = '' } = request.routeOptions;
+  const { config } = request.routeOptions;
   const { action = 'platform.manage' } = config;
   const key = apiKeys.authenticate(request.headers.authorization, request.ip);
-  const access = new Access(metadata, key, `${request.method} ${url}`);
+  const access = new Access(metadata, key);
   request.access = access;
   if (access.isUnlimited) return;
   const { project, branch, endpoint, snapshot, log } = request.params as Readonly<Record<string, string | undefined>>;

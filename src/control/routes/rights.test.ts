@@ -41,6 +41,17 @@ test('a branch named in a query or a request body is authorized like one in the 
   await assertNamedBranchRights(api, await team(api));
 });
 
+test('a denial names the action and who may perform it, and no route', async () => {
+  await using api = new Api();
+  const { project, staging, developer } = await team(api);
+  const denial = async (path: string) => (await api.ok(403, 'POST', path, {}, developer.headers))['message'];
+  assert.equal(
+    await denial(`/projects/${project}/branches/${staging.branch}/snapshot`),
+    'user devi is a developer, but managing snapshots requires the role maintainer: ask a maintainer of the project',
+  );
+  assert.match(String(await denial('/projects')), /^user devi is not an admin, but administering the platform [^/]+$/);
+});
+
 test('a developer can branch from a restricted branch only if the project allows that', async () => {
   await using api = new Api();
   const { project, developer } = await team(api);

@@ -394,7 +394,7 @@ test('a project that stores no passwords shows each password only when it is gen
   const project = `/projects/${String(at(created, 'project', 'id'))}`;
   const role = `${project}/branches/${String(at(created, 'branch', 'id'))}/roles/stratadb_owner`;
   const uri = `${project}/connection_uri?database_name=stratadb&role_name=stratadb_owner`;
-  const words = ['store_passwords: false', 'strata reset-password'];
+  const words = ['store_passwords: false', 'strata roles reset-password'];
   await api.refused(409, words, 'GET', `${role}/reveal_password`);
   await api.refused(409, words, 'GET', uri);
   await api.refused(404, ['"nope"'], 'POST', `${role}/reset_password?database_name=nope`);

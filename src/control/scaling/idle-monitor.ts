@@ -11,7 +11,7 @@ import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { EndpointRow } from '../metadata/metadata.ts';
-import { decideSuspend, effectiveSuspendTimeout, NEVER_SUSPEND, type SuspendDecision } from '../endpoints/suspend.ts';
+import { decideSuspend, effectiveSuspendTimeout, type SuspendDecision } from '../endpoints/suspend.ts';
 import { JobWakes } from './job-wakes.ts';
 
 const POLL_INTERVAL_MS = 2000;
@@ -163,7 +163,6 @@ export class IdleMonitor {
       const subscriptions = JSON.stringify(sample.subscriptionNames);
       if (subscriptions !== endpoint.subscriptions) metadata.update('endpoints', endpoint.id, { subscriptions });
     }
-    if (timeoutSeconds === NEVER_SUSPEND) return { kind: 'stay', lastActiveMs, lsn: sample?.lsn };
     const decision: SuspendDecision = this.#endpoints.lifecycle.isKeptAwake(endpoint.id)
       ? { kind: 'stay', lastActiveMs: now() }
       : decideSuspend({ nowMs: now(), lastActiveMs, timeoutSeconds, sample });

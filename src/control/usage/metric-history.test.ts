@@ -1,7 +1,11 @@
 import assert from 'node:assert/strict';
+import { join } from 'node:path';
+import { DatabaseSync } from 'node:sqlite';
 import { test } from 'node:test';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
-import type { Metric } from '../../base/metrics.ts';
+import { createLog } from '../../base/log.ts';
+import { gauge, type Metric } from '../../base/metrics.ts';
+import { MetricHistory } from './metric-history.ts';
 
 const MINUTE = 60_000;
 
@@ -101,4 +105,41 @@ test('an unresponsive service is reported with its consequences and a next step'
   ]);
   const [[, problem]] = (await said(up(one, 0), up(two, 0), up(three, 1))) as [[string, string]];
   assert.match(problem, /commits and wakes wait/);
+});
+
+const lagOf = (branch: string, value: number) =>
+  gauge('strata_follow_lag_seconds', '', [{ labels: { branch }, value }]);
+
+test('a followed branch has a history of its lag, and is not listed as a process', async () => {
+  await using api = new Api();
+  const { id, project_id: project } = (await api.ok(201, 'POST', '/projects', { project: {} }))['branch'] as Json;
+  for (const seconds of [2, 7, 3]) {
+    api.metrics = [lagOf(String(id), seconds)];
+    await api.history.sample();
+    api.world.nowMs += 10_000;
+  }
+  const lags = async (period: string) => {
+    const path = `/projects/${String(project)}/branches/${String(id)}/metrics?period=${period}`;
+    return ((await api.ok(200, 'GET', path))['samples'] as Json[]).map((each) => each['follow_lag_seconds']);
+  };
+  assert.deepEqual([await lags('hour'), await lags('day')], [[2, 7, 3], [7]]);
+  assert.deepEqual((await api.ok(200, 'GET', '/services/metrics'))['services'], []);
+});
+
+test('the history of an earlier release keeps its samples, and gains the columns for following', async () => {
+  await using api = new Api();
+  const path = join(api.world.dataDirectory, 'earlier.db');
+  const log = createLog({ name: 'test', level: 'silent' });
+  const sample = async (metrics: readonly Metric[]) => {
+    const history = new MetricHistory({ path, log, read: async () => metrics, now: () => api.world.nowMs });
+    await history.sample();
+    const rows = [...history.of('ep-a', 'hour'), ...history.of('br-a', 'hour')];
+    await history.close();
+    return rows.map((row) => row.memory_bytes ?? row.follow_lag_seconds);
+  };
+  await sample(metricsAt(0, 'ep-a'));
+  const file = new DatabaseSync(path);
+  file.exec('ALTER TABLE samples DROP follow_lag_seconds; ALTER TABLE samples DROP retained_wal_bytes');
+  file.close();
+  assert.deepEqual(await sample([lagOf('br-a', 5)]), [1000, 5]);
 });

@@ -1,6 +1,7 @@
 /**
- * A week of history for the metrics of endpoints and Strata's processes, sampled every ten seconds from the same source
- * as `GET /metrics`. Sampling neither wakes an endpoint nor keeps it active, so a suspended endpoint has a gap.
+ * A week of history for the metrics of endpoints, followed branches and Strata's processes, sampled every ten seconds
+ * from the same source as `GET /metrics`. Sampling neither wakes an endpoint nor keeps it active, so a suspended
+ * endpoint has a gap.
  *
  * Rows cover ten seconds for the last hour, five minutes for the last day, and half an hour for the last week
  * (`STEPS`). That is at most 1,000 rows per endpoint. For a counter, a row has the increase during `ms`. For a gauge,
@@ -45,14 +46,18 @@ const FIGURES = {
   wal_bytes: { grows: true, metrics: ['strata_wal_bytes_total', 'strata_ingested_wal_bytes_total'] },
   wal_lag_bytes: { grows: false, metrics: ['strata_wal_lag_bytes', 'strata_wal_lag_max_bytes'] },
   replica_lag_bytes: { grows: false, metrics: ['strata_replica_lag_bytes'] },
+  follow_lag_seconds: { grows: false, metrics: ['strata_follow_lag_seconds'] },
+  retained_wal_bytes: { grows: false, metrics: ['strata_follow_retained_wal_bytes'] },
 } as const;
 type Figure = keyof typeof FIGURES;
 const NAMES = Object.keys(FIGURES) as Figure[];
+/** The values that belong to a followed branch, which may have no endpoint. */
+const OF_BRANCH: readonly Figure[] = ['follow_lag_seconds', 'retained_wal_bytes'];
 const FIGURE_OF = new Map<string, Figure>(NAMES.flatMap((name) => FIGURES[name].metrics.map((each) => [each, name])));
 
 /**
- * The schema of the metric history's file. In the table `samples`, the column `subject` holds an endpoint ID or a
- * process name.
+ * The schema of the metric history's file. In the table `samples`, the column `subject` holds an endpoint ID, a
+ * branch ID or a process name.
  */
 const FILE: SideFileKind = {
   name: 'the metrics history',
@@ -64,8 +69,9 @@ const FILE: SideFileKind = {
     PRIMARY KEY (step_ms, start, subject)
   ) STRICT, WITHOUT ROWID;
 `,
+  addedColumns: OF_BRANCH.map((name) => ({ table: 'samples', name, type: 'REAL' })),
 };
-const ENDPOINT_IDS = 'ep-*';
+const [ENDPOINT_IDS, BRANCH_IDS] = ['ep-*', 'br-*'];
 
 type Figures = { readonly [Name in Figure]: number | null };
 export interface HistoryRow extends Figures {
@@ -145,14 +151,16 @@ export class MetricHistory {
     return this.#sampling;
   }
 
-  /** Returns an endpoint's metric history rows from `fromMs` on, in time order. */
-  ofEndpoint(id: string, period: Period, fromMs?: number): HistoryRow[] {
+  /** Returns the metric history rows of an endpoint or a followed branch from `fromMs` on, in time order. */
+  of(id: string, period: Period, fromMs?: number): HistoryRow[] {
     return this.#read(eb('subject', '=', id), period, fromMs);
   }
 
   /** Returns the metric history rows of Strata's own processes from `fromMs` on, in time order. */
   ofProcesses(period: Period, fromMs?: number): HistoryRow[] {
-    return this.#read(sql<SqlBool>`${eb.ref('subject')} not glob ${ENDPOINT_IDS}`, period, fromMs);
+    const subject = eb.ref('subject');
+    const isProcess = sql<SqlBool>`${subject} not glob ${ENDPOINT_IDS} and ${subject} not glob ${BRANCH_IDS}`;
+    return this.#read(isProcess, period, fromMs);
   }
 
   #read(which: Condition, period: Period, fromMs = 0): HistoryRow[] {
@@ -172,7 +180,8 @@ export class MetricHistory {
       for (const [subject, figures] of reading.figures) {
         // Record no metrics for an endpoint or service without a running process. The pool can still report clients of
         // a suspended endpoint.
-        if (figures.memory_bytes !== undefined) this.#add(subject, reading.atMs, figures, before);
+        const isRecorded = figures.memory_bytes !== undefined || OF_BRANCH.some((name) => name in figures);
+        if (isRecorded) this.#add(subject, reading.atMs, figures, before);
       }
       if (reading.atMs - this.#joinedAtMs >= PERIODS.day.stepMs) this.#joinOld(reading.atMs);
     });
@@ -237,14 +246,14 @@ function joined(stepMs: number) {
     .groupBy(['subject', start]);
 }
 
-/** Groups the recorded values by endpoint, or by process for samples without an endpoint label. */
+/** Groups the recorded values by branch or endpoint, or by process for samples without an endpoint label. */
 function figuresOf(metrics: readonly Metric[]): Reading['figures'] {
   const subjects = new Map<string, Partial<Record<Figure, number>>>();
   for (const { name, samples } of metrics) {
     const figure = FIGURE_OF.get(name);
     if (figure === undefined) continue;
     for (const { labels, value } of samples) {
-      const subject = labels['endpoint'] ?? labels['process'];
+      const subject = OF_BRANCH.includes(figure) ? labels['branch'] : (labels['endpoint'] ?? labels['process']);
       if (subject === undefined) continue;
       const figures = subjects.get(subject) ?? {};
       figures[figure] = (figures[figure] ?? 0) + value;

@@ -17,7 +17,7 @@ export function* slotFindings({ slotLimitBytes, idleSlots, provider, major }: So
     yield warning(
       'Neon keeps its compute running and bills it while Strata follows, and drops a slot that is unused for about ' +
         '40 hours',
-      'run "strata unfollow" when you no longer need current data',
+      'run "strata follow stop" when you no longer need current data',
     );
   } else if (slotLimitBytes < 0) {
     yield warning(
@@ -34,7 +34,7 @@ export function* slotFindings({ slotLimitBytes, idleSlots, provider, major }: So
     );
   }
   if ((provider === 'rds' || provider === 'aurora') && major < 17) {
-    yield warning('the slot blocks a major upgrade of the source', 'run "strata unfollow" before such an upgrade');
+    yield warning('the slot blocks a major upgrade of the source', 'run "strata follow stop" before such an upgrade');
   }
   for (const name of idleSlots) {
     const message = `the source keeps WAL for the slot ${name}, which no Strata platform is reading`;

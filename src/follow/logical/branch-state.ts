@@ -3,7 +3,8 @@
  * the rows and objects that it describes. Each row of the table has a key and a value:
  *
  *   position     separated by spaces: the ID of the run that may write, the source's LSN as a decimal number (0 without
- *                a slot), `History` as JSON, and optionally `ahead` as JSON
+ *                a slot), `History` as JSON, and optionally `ahead` as JSON. The field `entry` of the history says what
+ *                the commit has applied (`SourceEntry`), for "strata history"
  *   summary      `Summary`, as JSON
  *   database     the notes on the database's locale and comment, as JSON
  *   object KEY   a `SchemaObject` of the target, as JSON
@@ -16,7 +17,7 @@ import { isDeepStrictEqual } from 'node:util';
 import { StrataError } from '../../base/errors.ts';
 import type { Sequence } from '../../pg-tools/schema/catalog.ts';
 import type { SchemaObject } from '../../pg-tools/schema/objects.ts';
-import { FOLLOW_STATE } from '../../api/follow/state-table.ts';
+import { FOLLOW_STATE, type SourceEntry } from '../../api/follow/state-table.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { StoredPrivileges } from './privileges/stored-privileges.ts';
 import { type History, HistoryDiverged, type Mark } from './source/history.ts';
@@ -76,6 +77,8 @@ const EMPTY: Summary = {
   ...{ order: [], sequences: [], activity: {}, notes: [] },
 };
 
+const NOTHING_APPLIED = { commitCount: 0, copyCount: 0 };
+
 export class BranchState {
   /** Every commit of the source before this position is in the branch. */
   position: Lsn = 0;
@@ -93,6 +96,8 @@ export class BranchState {
   readonly #objects = new Map<string, SchemaObject>();
   /** The rows of the state table that the next commit writes. Null deletes a row. */
   readonly #unsaved = new Map<string, string | null>();
+  /** What the open transaction has applied. */
+  #entry: SourceEntry & typeof NOTHING_APPLIED = NOTHING_APPLIED;
 
   constructor(session: TargetSession) {
     this.#session = session;
@@ -158,6 +163,8 @@ export class BranchState {
 
   set(object: SchemaObject): void {
     const value = JSON.stringify(object);
+    if (object.table && object.copy && object.copy.visibility !== this.#objects.get(object.key)?.copy?.visibility)
+      this.#entry = { ...this.#entry, copyCount: this.#entry.copyCount + 1 };
     if (value !== JSON.stringify(this.#objects.get(object.key))) this.#unsaved.set(OBJECT + object.key, value);
     this.#objects.set(object.key, object);
   }
@@ -170,6 +177,13 @@ export class BranchState {
   summarize(change: Partial<Summary>): void {
     this.summary = { ...this.summary, ...change };
     this.#unsaved.set('summary', JSON.stringify(this.summary));
+    if (change.fingerprint !== undefined) this.#entry = { ...this.#entry, isSynchronization: true };
+  }
+
+  /** Counts a transaction of the source whose changes the open transaction has written. */
+  countCommit(lastAtMs: number): void {
+    const { commitCount, firstAtMs = lastAtMs } = this.#entry;
+    this.#entry = { ...this.#entry, commitCount: commitCount + 1, firstAtMs, lastAtMs };
   }
 
   /** Records the last source transaction that the target's next commit will include. */
@@ -189,7 +203,8 @@ export class BranchState {
       );
     }
     if (this.ahead !== undefined && position >= this.ahead.barrier) this.ahead = undefined;
-    const fields = [position, this.history, ...(this.ahead ? [this.ahead] : [])].map((each) => JSON.stringify(each));
+    const history = this.history && { ...this.history, entry: { position, ...this.#entry } };
+    const fields = [position, history, ...(this.ahead ? [this.ahead] : [])].map((each) => JSON.stringify(each));
     const { rowCount } = await client.query(
       `UPDATE ${FOLLOW_STATE} SET value = $1 WHERE key = 'position' AND starts_with(value, $2)`,
       [[this.runId, ...fields].join(' '), `${this.runId} ${this.position} `],
@@ -197,6 +212,7 @@ export class BranchState {
     if (rowCount !== 1) throw takenOver();
     await client.query('COMMIT');
     this.#unsaved.clear();
+    this.#entry = NOTHING_APPLIED;
     this.position = position;
   }
 
@@ -222,6 +238,7 @@ export class BranchState {
     );
     await this.#session.run(['COMMIT']);
     this.#unsaved.clear();
+    this.#entry = NOTHING_APPLIED;
     if (isWhole) this.#objects.clear();
     for (const { key, value } of rows) {
       if (key === 'position') this.#readPosition(value);
@@ -236,6 +253,8 @@ export class BranchState {
   #readPosition(value: string): void {
     const [, position, history = 'null', ahead] = value.split(' ');
     this.ahead = ahead === undefined ? undefined : (JSON.parse(ahead) as Moment);
-    [this.position, this.history] = [Number(position), JSON.parse(history) as History | null];
+    const stored = JSON.parse(history) as (History & { entry?: unknown }) | null;
+    delete stored?.entry;
+    [this.position, this.history] = [Number(position), stored];
   }
 }

@@ -327,7 +327,7 @@ export class LogicalEngine implements Following {
     } else if (state.position < until) {
       await backlog.cursor().next();
     }
-    const [{ endLsn: end, xids }, startedAtMs] = [await backlog.nextBatch(), Date.now()];
+    const [{ endLsn: end, xids, cutLsns }, startedAtMs] = [await backlog.nextBatch(), Date.now()];
     const other = await checkBatch(this.parts, end, xids);
     if (other === 'data') await this.#pauseBeforeReading();
     if (other !== undefined) return this.#request({});
@@ -337,14 +337,16 @@ export class LogicalEngine implements Following {
     this.#checkMs = Math.min(Date.now() - startedAtMs, 1.2 * this.#checkMs + 1);
     this.#checkedAtMs = startedAtMs;
     if (end <= state.position && values.size === 0) return;
-    await target.begin();
-    const mark = await applier.apply(end);
-    await sequences.write(values);
-    await this.parts.statistics.afterChanges();
-    const hasOutdated = state.hasUnsaved;
-    await applier.commit(mark);
-    this.#obstacle = undefined;
-    if (hasOutdated) this.#adoptState();
+    for (const [i, lsn] of [...cutLsns, end].entries()) {
+      await target.begin();
+      const mark = await applier.apply(lsn);
+      if (i === 0) await sequences.write(values);
+      await this.parts.statistics.afterChanges();
+      const hasOutdated = state.hasUnsaved;
+      await applier.commit(mark);
+      this.#obstacle = undefined;
+      if (hasOutdated) this.#adoptState();
+    }
   }
 
   async #applyKeylessBatch(): Promise<void> {

@@ -73,7 +73,7 @@ export async function checkPhysical(source: SourceConnection, platform: Physical
   const facts = await readCatalogs(source, async (client) => (await client.query<Facts>(FACTS, [SETTINGS])).rows[0]!);
   const inspection = await inspectContents(source, major, platform);
   const preloaded = facts.settings['shared_preload_libraries'];
-  // The cutover adds the scheduler. Before that, it would start the jobs of the database `postgres` after `unfollow`.
+  // The cutover adds the scheduler. Before that, it would start the jobs of database `postgres` after `follow stop`.
   const libraries = librariesFor(inspection.extensions, preloaded).filter((name) => name !== JOB_SCHEDULER);
   const available = libraries.length === 0 ? [] : await platform.preloadLibraries(major);
   const findings = [

@@ -2,8 +2,10 @@
 import type { Client, DatabaseError } from 'pg';
 import type { MergeConflictKind } from '../../api/row-comparison.ts';
 
+export const DEADLOCK = '40P01';
+
 /** The SQLSTATEs lock_not_available and deadlock_detected. */
-export const LOCK_FAILURES: ReadonlySet<string> = new Set(['55P03', '40P01']);
+export const LOCK_FAILURES: ReadonlySet<string> = new Set(['55P03', DEADLOCK]);
 
 /** The SQLSTATE disk_full, which a quota raises too. */
 export const DISK_FULL = '53100';

@@ -23,35 +23,43 @@ const CHANGE_ROWS = 'update or delete the rows that cause this in their branch, 
 const CHANGE_SCHEMA =
   'make this change manually in the target branch, or revert it in the source branch, then merge again';
 
+/** A merge stops reading rows once it has this many conflicts, so that its memory is bounded. */
+const CONFLICTS_MAX = 100_000;
+const STOPPED = `the search stopped after ${CONFLICTS_MAX} conflicts: resolve them to see whether there are more`;
+
 export class Conflicts {
   readonly all: MergeConflict[] = [];
   /** Notes for the user that do not block the merge. */
   readonly notes: string[] = [];
   /** The IDs of the stored resolutions that matched a conflict (`MergeOutcome.settledIds`). */
   readonly settledIds = new Set<string>();
-  /**
-   * All merge conflicts that were resolved against the target, by conflict ID. Unlike `#resolved`, this map has no size
-   * limit.
-   */
+  /** The latest conflicts that were resolved against the target, by ID. The earlier ones are in `#digest`. */
   readonly #overwritten = new Map<string, Settlement>();
+  readonly #digest = new SetDigest();
   readonly #resolved = new Map<string, ResolvedConflict>();
   readonly #settled: ReadonlyMap<string, Settlement>;
   readonly #prefer: 'ours' | 'theirs' | undefined;
 
-  readonly #database: string | undefined;
+  readonly #scope: readonly string[];
 
   /**
    * `database` names the database being merged. It is given if the branch has several, so that conflicts in different
-   * databases get different IDs.
+   * databases get different IDs. `revertName` does the same for different reverts.
    */
   constructor(
     settled: ReadonlyMap<string, Settlement>,
     prefer: 'ours' | 'theirs' | undefined,
     database: string | undefined,
+    revertName?: string,
   ) {
     this.#settled = settled;
     this.#prefer = prefer;
-    this.#database = database;
+    this.#scope = [database, revertName].filter((each) => each !== undefined);
+  }
+
+  /** True if the merge must not look for more conflicts in rows. */
+  get isFull(): boolean {
+    return this.all.length >= CONFLICTS_MAX;
   }
 
   /**
@@ -62,6 +70,7 @@ export class Conflicts {
     const { idText, ...shown } = conflict;
     if (sides.length === 0 && idText === undefined && shown.message !== undefined)
       shown.message += `; ${shown.kind === 'schema' ? CHANGE_SCHEMA : CHANGE_ROWS}`;
+    if (this.all.length === CONFLICTS_MAX - 1) this.notes.push(STOPPED);
     return this.all.push({ id: this.idOf(conflict), sides, ...shown }) - 1;
   }
 
@@ -80,6 +89,7 @@ export class Conflicts {
     if (this.#settled.has(id)) this.settledIds.add(id);
     const resolution = this.#settled.get(id) ?? (this.#prefer && { take: this.#prefer });
     if (resolution !== undefined && !('take' in resolution && resolution.take === 'ours')) {
+      if (this.#overwritten.size >= CONFLICTS_MAX) this.#digestOverwritten();
       this.#overwritten.set(id, resolution);
     }
     if (resolution !== undefined && this.#resolved.size < LISTED_CONFLICTS_MAX) {
@@ -100,9 +110,13 @@ export class Conflicts {
 
   /** Returns `MergeOutcome.overwritten`. */
   overwritten(): string {
-    const digest = new SetDigest();
-    for (const entry of this.#overwritten) digest.add(entry);
-    return digest.text();
+    this.#digestOverwritten();
+    return this.#digest.text();
+  }
+
+  #digestOverwritten(): void {
+    for (const entry of this.#overwritten) this.#digest.add(entry);
+    this.#overwritten.clear();
   }
 
   /** Returns the chosen side, for a conflict that can be resolved only by taking one of the two sides. */
@@ -121,8 +135,7 @@ export class Conflicts {
    * no longer applies.
    */
   idOf({ kind, schema, table, key, column, base, ours, theirs, message, idText = message }: FoundConflict): string {
-    const where = this.#database === undefined ? [] : [this.#database];
-    const known = JSON.stringify([kind, schema, table, key, column, base, ours, theirs, idText, ...where]);
+    const known = JSON.stringify([kind, schema, table, key, column, base, ours, theirs, idText, ...this.#scope]);
     return createHash('sha256').update(known).digest('hex').slice(0, 10);
   }
 }

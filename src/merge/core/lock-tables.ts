@@ -1,6 +1,7 @@
 /** Locks whole tables against writes until the merge ends. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client, DatabaseError } from 'pg';
+import { DEADLOCK } from './attempt.ts';
 
 /**
  * The lock timeout of one attempt. It is below `deadlock_timeout` (1 s), so in a deadlock the merge yields rather than
@@ -28,7 +29,10 @@ export async function lockTables(
       await client.query(`SET LOCAL lock_timeout = '${rows[0]!.lock_timeout}'; RELEASE locking`);
       return;
     } catch (error) {
-      if ((error as DatabaseError).code !== LOCK_NOT_AVAILABLE || count === ATTEMPTS_MAX) throw error;
+      // With several tables, a deadlock can involve only the locks of this attempt, which the rollback releases.
+      const { code } = error as DatabaseError;
+      const mayRetry = code === LOCK_NOT_AVAILABLE || (code === DEADLOCK && tables.length > 1);
+      if (!mayRetry || count === ATTEMPTS_MAX) throw error;
       await client.query('ROLLBACK TO locking; RELEASE locking');
       await sleep(RETRY_DELAY_MS);
     }

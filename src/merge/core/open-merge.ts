@@ -1,6 +1,6 @@
 /** The sessions to a merge's base, source and target, and a merge whose transaction is still open. */
 import type { Client } from 'pg';
-import type { MergeOutcome, ShardSchemaChange } from '../../api/row-comparison.ts';
+import type { MergeOutcome, MergeWarning, ShardSchemaChange } from '../../api/row-comparison.ts';
 
 export interface MergedSides {
   readonly base: Client;
@@ -23,6 +23,8 @@ export interface OpenMerge {
   readonly staleRelations: ReadonlyMap<number, StaleReason>;
   /** What the other shards must repeat. Undefined unless the merge has changed a sharded database. */
   readonly shardChange?: ShardSchemaChange | undefined;
+  /** Returns the repair script (`RepairScript.finish`). Present if `RowMerge.writeScript` asks for one. */
+  readonly script?: (views: readonly string[], warnings: readonly MergeWarning[]) => Promise<Iterable<string>>;
   /** Runs the merge's last step before the commit. It advances sequences, which a rollback cannot undo. */
   complete(): Promise<void>;
 }

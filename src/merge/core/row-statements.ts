@@ -111,6 +111,16 @@ export function lineOf(columns: readonly string[]): string {
   return `to_json(ARRAY[${cells.join(', ')}])::text`;
 }
 
+/**
+ * Returns an SQL condition that the value `cell` has the text `text`, because not every type has equality. `format()`
+ * prints NULL as an empty string, so NULL is tested separately, with IS DISTINCT FROM because a composite of NULLs
+ * counts as IS NULL.
+ */
+export function printsAs(cell: string, text: string): string {
+  return `(${cell} IS DISTINCT FROM NULL) = (${text} IS NOT NULL)
+    AND pg_catalog.format('%s', ${cell}) COLLATE "C" = COALESCE(${text}, '')`;
+}
+
 function namesOf(columns: readonly Pick<Column, 'name'>[]): string {
   return `(${columns.map(({ name }) => quoteName(name)).join(', ')})`;
 }

@@ -14,7 +14,7 @@ import { changedSequences, fallingSequences } from './compare-sequences.ts';
 import { compareLargeObjects, findLargeObjects, type LargeObjectComparison } from './large-objects.ts';
 import { readShardKeys, ShardPairs } from './shard-pairs.ts';
 import { pairTables } from './table-pairs.ts';
-import { readLeftOut, readTables, type Table } from '../core/tables.ts';
+import { readLeftOut, readNamed, readTables, type Table } from '../core/tables.ts';
 import type { UserPrivileges } from '../core/user-privileges.ts';
 
 export interface ComparedCluster {
@@ -41,6 +41,11 @@ export const COMPARING = `SET LOCAL row_security = off; SET LOCAL statement_time
 export const AS_REPLICA = 'SET LOCAL session_replication_role = replica';
 const DATABASE = `SELECT json_build_object('oid', oid::int8, 'encoding', pg_encoding_to_char(encoding))::text
   FROM pg_database WHERE datname = current_database()`;
+
+const PARTITIONS = `SELECT c.oid, nspname AS schema, relname AS name
+  FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+  WHERE relispartition AND relkind IN ('r', 'p') AND relpersistence = 'p'
+    AND (relname = ANY ($1::text[]) OR nspname || '.' || relname = ANY ($1::text[]) OR c.oid = ANY ($2::oid[]))`;
 
 /** `ranges` are the ranges of buckets of a sharded database (`ComputeMerger.compareRows`). */
 export async function compareDatabases(
@@ -123,12 +128,20 @@ async function compareDatabase(
       readLeftOut(second),
     ]);
     const options = { ...comparison, databaseOids: [firstOid, secondOid] as const };
+    const { table: asked } = comparison;
+    if (asked !== undefined && shardKeys === undefined) {
+      const [partitionsBefore, partitionsAfter] = await readPartitions([first, second], asked);
+      tablesBefore.push(...partitionsBefore!);
+      tablesAfter.push(...partitionsAfter!);
+    }
     const { pairs, gone } = pairTables(tablesBefore, tablesAfter, options);
     const shards = shardKeys && (await ShardPairs.of(sessions, shardKeys, options));
-    const { table: asked } = comparison;
-    const wanted = pairs.filter(({ table }) => asked === undefined || isNamed(table, asked));
-    const notes = [...gone.map((table) => `${quoteName(table.schema, table.name)}: the table was dropped`), ...leftOut];
-    await reader.database(database, asked === undefined ? notes : []);
+    const isAsked = (table: Pick<Table, 'schema' | 'name'>): boolean => asked === undefined || isNamed(table, asked);
+    const wanted = pairs.filter(({ table }) => isAsked(table));
+    const dropped = gone
+      .filter(isAsked)
+      .map((table) => `${quoteName(table.schema, table.name)}: the table was dropped`);
+    await reader.database(database, asked === undefined ? [...dropped, ...leftOut] : dropped);
     for (const pair of comparison.childrenFirst === true ? wanted.toReversed() : wanted) {
       const parts = shards?.divide(pair) ?? [{ clients: [first, second], pair }];
       const hasCandidates = parts.some(({ pair }) => pair.before.parts.length + pair.after.parts.length > 0);
@@ -150,11 +163,25 @@ async function compareDatabase(
       const isFalling = falling.has(quoteName(change.schema, change.name));
       await reader.sequence({ ...change, before, ...(isFalling && { isFalling }) });
     }
-    return wanted.length > 0 || isObjects;
+    return wanted.length + dropped.length > 0 || isObjects;
   } finally {
     reader.signal?.removeEventListener('abort', stop);
     await Promise.all(clients.map((client) => client.end()));
   }
+}
+
+/** Reads, in each session, the partitions that have the name `asked` in any of them. */
+async function readPartitions(clients: readonly Client[], asked: string): Promise<Table[][]> {
+  const find = (client: Client, oids: readonly number[]) =>
+    client.query<Pick<Table, 'oid' | 'schema' | 'name'>>(PARTITIONS, [[asked, unquoted(asked)], oids]);
+  const named = await Promise.all(clients.map((client) => find(client, [])));
+  const oids = named.flatMap(({ rows }) => rows.map(({ oid }) => oid));
+  return Promise.all(
+    clients.map(async (client) => {
+      const rows = oids.length === 0 ? [] : (await find(client, oids)).rows;
+      return rows.length === 0 ? [] : readNamed(client, rows);
+    }),
+  );
 }
 
 /** Opens a session on each cluster. If one fails, the others are closed. */

@@ -16,6 +16,9 @@ import { readCells } from '../core/tables.ts';
 /** The bits of a row key's hash that select the row's checksum group in a table comparison. */
 const PARTS_MASK = 2 ** 16 - 1;
 const FETCHED_ROWS = 1000;
+/** A fetch grows to this many rows, if the rows so far suggest that they have at most this many characters. */
+const FETCHED_ROWS_MAX = 4000;
+const FETCHED_CHARACTERS_MAX = 1024 * 1024;
 
 /** A table's comparison, or the part of it that two shards hold, with the sessions to its two databases. */
 export interface PairInSessions {
@@ -39,6 +42,14 @@ export function compareRows(first: Client, second: Client, pair: TablePair): Asy
   return compareDividedRows([{ clients: [first, second], pair }]);
 }
 
+/**
+ * Returns true if rows are compared in the order of their key, and not of its hash. That needs an integer key. A full
+ * scan always uses the hash, because its checksums need evenly distributed values.
+ */
+export function isInKeyOrder({ isKeyInteger, before, after }: TablePair): boolean {
+  return isKeyInteger && [...before.parts, ...after.parts].every(({ changed }) => changed !== undefined);
+}
+
 /** Like `compareRows`, for a table whose rows are divided among shards. Each part needs its own two sessions. */
 export async function* compareDividedRows(parts: readonly PairInSessions[]): AsyncGenerator<readonly RowChange[]> {
   const { pair } = parts[0]!;
@@ -53,9 +64,7 @@ export async function* compareDividedRows(parts: readonly PairInSessions[]): Asy
     Promise.all(parts.map(({ clients, pair }) => scan(clients[1], pair.after))),
   ]);
   const isWhole = scanned.flat().some(({ scans }) => scans.isWhole);
-  // Rows are compared in the order of their key's hash. An integer key can be used directly in place of a hash, except
-  // in a full table scan. That scan groups rows by hash to compute checksums, so it needs evenly distributed values.
-  const isKeyHash = pair.isKeyInteger && !isWhole;
+  const isKeyHash = parts.every((part) => isInKeyOrder(part.pair));
   const [before, after] = scanned.map((sources) =>
     sources.map(({ scans, ...source }) => ({ ...source, isWhole, rows: rowsOf(source.side, scans, isKeyHash) })),
   ) as [Source[], Source[]];
@@ -83,7 +92,8 @@ export async function* compareDividedRows(parts: readonly PairInSessions[]): Asy
         if (left === undefined && right === undefined) break;
         const hash = left === undefined || (right !== undefined && right < left) ? right! : left;
         const [was, is] = [lefts.take(hash), rights.take(hash)];
-        changes.push(...(keyAt.length === 0 ? compareWhole(was, is) : compareByKey(was, is, keyAt)));
+        if (keyAt.length === 0) for (const change of compareWhole(was, is)) changes.push(change);
+        else compareByKey(was, is, keyAt, changes);
       }
       if (changes.length > 0) yield changes;
     }
@@ -92,19 +102,16 @@ export async function* compareDividedRows(parts: readonly PairInSessions[]): Asy
   }
 }
 
-function* compareByKey(
-  before: readonly Cells[],
-  after: readonly Cells[],
-  keyAt: readonly number[],
-): Generator<RowChange> {
-  const left = [...before];
+/** Appends the differences between the rows to `changes`. It consumes `before`. */
+function compareByKey(before: Cells[], after: readonly Cells[], keyAt: readonly number[], changes: RowChange[]): void {
   for (const row of after) {
-    const at = left.findIndex((other) => keyAt.every((cell) => row[cell] === other[cell]));
-    const [other] = at < 0 ? [] : left.splice(at, 1);
-    if (other === undefined) yield { kind: 'insert', after: row };
-    else if (row.some((cell, place) => cell !== other[place])) yield { kind: 'update', before: other, after: row };
+    const at = before.findIndex((other) => keyAt.every((cell) => row[cell] === other[cell]));
+    const other = at < 0 ? undefined : before.splice(at, 1)[0];
+    if (other === undefined) changes.push({ kind: 'insert', after: row });
+    else if (row.some((cell, place) => cell !== other[place]))
+      changes.push({ kind: 'update', before: other, after: row });
   }
-  for (const row of left) yield { kind: 'delete', before: row };
+  for (const row of before) changes.push({ kind: 'delete', before: row });
 }
 
 /** Compares the rows of a table without a key as multisets. */
@@ -187,8 +194,9 @@ class HashedRows {
   readonly #declare: () => Promise<unknown>;
   #state: 'new' | 'open' | 'ended' = 'new';
   #next: Promise<Cells[]> | undefined;
-  #rows: readonly Cells[] = [];
-  #hashes: readonly bigint[] = [];
+  #fetchedRows = FETCHED_ROWS;
+  readonly #rows: Cells[] = [];
+  readonly #hashes: bigint[] = [];
   #at = 0;
   /**
    * The buffered rows before this index are ready to compare, because all rows with their key hashes have been fetched.
@@ -220,12 +228,19 @@ class HashedRows {
   async fill(): Promise<void> {
     while (!this.isFilled) {
       const rows = await (this.#next ?? this.#fetch());
-      const isLast = rows.length < FETCHED_ROWS;
+      const isLast = rows.length < this.#fetchedRows;
+      for (const buffered of [this.#rows, this.#hashes]) buffered.splice(0, this.#at);
+      let characters = 0;
+      for (const row of rows) {
+        this.#hashes.push(BigInt((row as string[]).pop()!));
+        this.#rows.push(row);
+        for (const cell of row) characters += cell?.length ?? 0;
+      }
+      const areSmall = characters * FETCHED_ROWS_MAX <= FETCHED_CHARACTERS_MAX * rows.length;
+      this.#fetchedRows = areSmall ? FETCHED_ROWS_MAX : FETCHED_ROWS;
       this.#next = isLast ? undefined : this.#fetch();
       // Avoid an unhandled rejection. An error of the prefetch is thrown when `#next` is awaited.
       this.#next?.catch(() => {});
-      this.#rows = [...this.#rows.slice(this.#at), ...rows];
-      this.#hashes = [...this.#hashes.slice(this.#at), ...rows.map((row) => BigInt(row.at(-1)!))];
       this.#at = 0;
       this.#end = isLast ? this.#rows.length : this.#hashes.indexOf(this.#hashes.at(-1)!);
       if (isLast) await this.close();
@@ -242,13 +257,13 @@ class HashedRows {
   /** Removes and returns all of the cursor's buffered rows with this key hash. */
   take(hash: bigint): Cells[] {
     const taken: Cells[] = [];
-    for (; this.hash === hash; this.#at++) taken.push(this.#rows[this.#at]!.slice(0, -1));
+    for (; this.hash === hash; this.#at++) taken.push(this.#rows[this.#at]!);
     return taken;
   }
 
   async #fetch(): Promise<Cells[]> {
     if (this.#state === 'new') await this.#declare();
     this.#state = 'open';
-    return readCells(this.#client, `FETCH ${FETCHED_ROWS} FROM compared`);
+    return readCells(this.#client, `FETCH ${this.#fetchedRows} FROM compared`);
   }
 }

@@ -31,7 +31,7 @@ export const PREFETCH_MIN = 16;
 const PAGES_PER_ROW = 2;
 /**
  * A merge starts to prefetch the target's pages while it still reads the source's changes, but only for up to this many
- * changed rows. A larger merge may be rejected as too large, which would waste the prefetch.
+ * changed rows. A larger merge starts to write before it has read all changes.
  */
 const AHEAD_ROWS_MAX = 200_000;
 const SAMPLED_EACH = 16;

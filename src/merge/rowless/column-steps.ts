@@ -9,7 +9,7 @@ import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { constantDefaultOf, NO_VALUE, oldCellOf } from '../core/added-column-values.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import type { Column, Table } from '../core/tables.ts';
-import { isWidened } from '../rows/retyped-columns.ts';
+import { isWidened } from '../rows/altered/retyped-columns.ts';
 import type { Unproven } from './findings.ts';
 import { attributeOf, type Attributes, columnOf, hasRows, type SourceTable } from './source-tables.ts';
 import { hidesValues } from './stand-ins.ts';

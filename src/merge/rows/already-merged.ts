@@ -63,6 +63,8 @@ export class AlreadyMerged {
     const { beforeTable, before, table } = this.#pair;
     const isHere = this.#isShared;
     if (!isHere.includes(true)) return [...changes];
+    // Equal rows arrive in the same batch, unless they differ in a column that is not counted.
+    if (!isHere.includes(false)) this.#more.clear();
     const here = <T>(all: readonly T[]): T[] => all.filter((_, at) => isHere[at]);
     const textOf = (change: RowChange): string =>
       JSON.stringify(here(change.kind === 'insert' ? change.after : change.before));

@@ -160,7 +160,7 @@ export class AmbiguousChanges {
    * that the merge inserts. `isBaseUnsure` means that an earlier merge may have copied changes between the branches.
    * Identical changes on both sides then get just one note, which says so.
    */
-  async notes(inserted: () => readonly Cells[], isBaseUnsure: boolean): Promise<string[]> {
+  async notes(inserted: () => Iterable<Cells>, isBaseUnsure: boolean): Promise<string[]> {
     const { table, key } = this.#keyed;
     const name = `${table.schema}.${table.name}`;
     if (this.#deletions.length > 0) {

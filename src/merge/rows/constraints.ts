@@ -10,21 +10,20 @@ import { hasKeyIn, isTrueOfAny, keyColumns, OWN_EQUALS } from '../core/by-keys.t
 import { conflictMessage } from '../core/conflict-messages.ts';
 import type { Conflicts, FoundConflict } from '../core/conflicts.ts';
 import { lockTables } from '../core/lock-tables.ts';
-import { bareTypeOf, readCells, readJson, readNamed, type Column, type Table } from '../core/tables.ts';
+import { inBatches } from '../core/spool.ts';
+import { bareTypeOf, readCells, readJson, readNamed, type Table } from '../core/tables.ts';
 import type { MergeRole } from '../core/user-privileges.ts';
+
+/** The key of an inserted or updated row. An update also has the indexes of the table's columns that it changed. */
+export type WrittenRow = readonly [key: Cells, changed?: readonly number[]];
 
 export interface WrittenTable {
   readonly table: Table;
   /** The names of the table's key columns. Empty if it has no key. */
   readonly key: readonly string[];
-  /** The keys of the inserted and updated rows. */
-  readonly written: Cells[];
-  /**
-   * The columns that the merge changed in each updated row. The map's key is the row's entry in the `written` array.
-   */
-  readonly updated: Map<Cells, readonly Column[]>;
+  readonly written: Iterable<WrittenRow>;
   /** The old versions of updated and deleted rows, in the order of the table's columns. */
-  readonly gone: Cells[];
+  readonly gone: Iterable<Cells>;
   /**
    * The source's rows that were not written because of a conflict, in the order of the table's columns. References to
    * them are not reported as further conflicts.
@@ -70,6 +69,14 @@ interface Exclusion {
   /** The SQL condition that selects the rows to which the constraint applies. */
   readonly predicate: string;
   readonly areNullsEqual: boolean;
+}
+
+/** Rows of a foreign key's referencing table that must have a parent. */
+interface CheckedRows {
+  /** An SQL condition on that table, whose alias is `c`. */
+  readonly condition: string;
+  /** Returns the values of the foreign key that need no parent. */
+  readonly exempt?: () => Iterable<Cells>;
 }
 
 /**
@@ -163,20 +170,8 @@ export async function findViolations(
   };
   const exclusions = await readJson<Exclusion>(client, deferrable(oids));
   for (const key of await readJson<ForeignKey>(client, foreignKeys(oids))) {
-    const rows = [...judgedRows(key, byOid.get(key.child.root)), ...referringRows(key, byOid.get(key.parent.root))];
-    if (rows.length === 0) continue;
-    await role?.actAsOwnerOf(key.child);
-    const values = await referredValues(client, key, rows);
-    if (values.length === 0) continue;
-    await role?.actAsOwnerOf(key.parent);
-    const heldBack = new Set(
-      referencedValues(key, byOid.get(key.parent.root), 'heldBack').map((row) => JSON.stringify(row)),
-    );
-    const missing = (await withoutParents(client, key, values)).filter((row) => !heldBack.has(JSON.stringify(row)));
-    if (missing.length === 0) continue;
-    await role?.actAsOwnerOf(key.child);
-    const gone = referencedValues(key, byOid.get(key.parent.root), 'gone');
-    tell(key.name, await orphans(client, key, rows, missing, new Set(gone.map((row) => JSON.stringify(row)))));
+    const [child, parent] = [key.child, key.parent].map(({ root }) => byOid.get(root));
+    tell(key.name, await findOrphans(client, role, key, child, parent));
   }
   if (exclusions.length > 0) {
     // Block writes to these tables until the merge commits. A deferrable constraint lets two sessions write conflicting
@@ -204,58 +199,73 @@ export async function findViolationsInTables(
   if (names.length === 0) return;
   await role?.actAsMergeRole();
   const tables = await readNamed(client, names);
-  const unknown = { key: [], written: [], updated: new Map(), gone: [], heldBack: [] };
+  const unknown = { key: [], written: [], gone: [], heldBack: [] };
   const written = tables.map((table) => ({ table, ...unknown }));
   await findViolations(client, written, role, conflicts);
 }
 
-/** Returns SQL conditions that select the inserted and updated rows. The table's alias is `c`. */
-export function writtenRows(table: WrittenTable): string[] {
-  if (table.key.length === 0) return [WRITTEN_SINCE];
+/** Yields SQL conditions that select the inserted and updated rows. The table's alias is `c`. */
+export function* writtenRows(table: WrittenTable, isWanted?: (row: WrittenRow) => boolean): Generator<string> {
+  if (table.key.length === 0) return yield WRITTEN_SINCE;
   const key = keyColumns(table.table, table.key);
-  return inBatches(table.written).map((keys) => hasKeyIn(key, keys));
+  for (const rows of inBatches(table.written, BATCH_ROWS)) {
+    const keys = rows.flatMap((row) => (isWanted?.(row) === false ? [] : [row[0]]));
+    if (keys.length > 0) yield hasKeyIn(key, keys);
+  }
 }
 
 /**
- * Returns SQL conditions that select the written rows which must satisfy the foreign key. For a NOT VALID foreign key,
- * they omit updated rows whose referencing columns are unchanged, because such rows may violate it.
+ * Yields the written rows which must satisfy the foreign key. For a NOT VALID foreign key, it omits updated rows whose
+ * referencing columns are unchanged, because such rows may violate it.
  */
-function judgedRows(key: ForeignKey, child: WrittenTable | undefined): string[] {
-  if (child === undefined) return [];
+function* judgedRows(key: ForeignKey, child: WrittenTable): Generator<CheckedRows> {
   const places = key.columns.map((name) => child.table.columns.findIndex((column) => column.name === name));
-  if (key.isValid || places.includes(-1)) return writtenRows(child);
-  if (child.key.length > 0) {
-    const refersAnew = (row: Cells): boolean =>
-      child.updated.get(row)?.some(({ name }) => key.columns.includes(name)) ?? true;
-    return writtenRows({ ...child, written: child.written.filter(refersAnew) });
-  }
+  const isAll = key.isValid || places.includes(-1);
   // In a table without a key, an update appears as a delete and an insert. Do not check an inserted row that has the
   // same foreign key value as a deleted row, because it may be an update that left the value unchanged.
-  const old = child.gone.map((row) => places.map((place) => row[place]!));
-  return [`${WRITTEN_SINCE} AND (${hasKeyIn(referringColumns(key), old)}) IS NOT TRUE`];
+  if (!isAll && child.key.length === 0) {
+    return yield { condition: WRITTEN_SINCE, exempt: () => valuesOf(key.columns, child, 'gone') };
+  }
+  const refersAnew = ([, changed]: WrittenRow): boolean =>
+    isAll || (changed?.some((at) => places.includes(at)) ?? true);
+  for (const condition of writtenRows(child, refersAnew)) yield { condition };
 }
 
-/**
- * Returns SQL conditions that select the rows whose foreign key referenced a row that the merge deleted or updated.
- * Those rows must be checked for a missing parent.
- */
-function referringRows(key: ForeignKey, parent: WrittenTable | undefined): string[] {
-  if (parent === undefined) return [];
+/** Yields the rows whose foreign key referenced a row that the merge deleted or updated. */
+function* referringRows(key: ForeignKey, parent: WrittenTable): Generator<CheckedRows> {
   // If the foreign key references a generated column, check all child rows, because the merge does not know that
   // column's old values.
-  if (key.references.some((name) => !parent.table.columns.some((column) => column.name === name))) return ['true'];
-  const values = referencedValues(key, parent, 'gone');
+  if (key.references.some((name) => !parent.table.columns.some((column) => column.name === name))) {
+    return yield { condition: 'true' };
+  }
   const isReferring = (gone: readonly string[]): string =>
     key.columns
       .map((name, at) => `${gone[at]}::${key.referencedTypes[at]} ${key.operators[at]} c.${quoteName(name)}`)
       .join(' AND ');
-  return inBatches(values).map((rows) => isTrueOfAny(rows, key.columns.length, isReferring));
+  for (const rows of inBatches(valuesOf(key.references, parent, 'gone'), BATCH_ROWS)) {
+    yield { condition: isTrueOfAny(rows, key.columns.length, isReferring) };
+  }
 }
 
-function referencedValues(key: ForeignKey, parent: WrittenTable | undefined, which: 'gone' | 'heldBack'): Cells[] {
-  if (parent === undefined) return [];
-  const places = key.references.map((name) => parent.table.columns.findIndex((column) => column.name === name));
-  return parent[which].map((row) => places.map((place) => row[place]!)).filter((row) => !row.includes(null as never));
+/** Yields the values that the rows have in the named columns, except those that include a NULL. */
+function* valuesOf(
+  columns: readonly string[],
+  table: WrittenTable | undefined,
+  which: 'gone' | 'heldBack',
+): Generator<Cells> {
+  if (table === undefined) return;
+  const places = columns.map((name) => table.table.columns.findIndex((column) => column.name === name));
+  for (const row of table[which]) {
+    const values: Cells = places.map((place) => row[place]!);
+    if (!values.includes(null)) yield values;
+  }
+}
+
+/** Returns the distinct `values` that are not among `others`. Only `values` are held in memory. */
+function without(values: readonly Cells[], others: Iterable<Cells>): Cells[] {
+  const left = new Map(values.map((row) => [JSON.stringify(row), row]));
+  for (const row of left.size === 0 ? [] : others) left.delete(JSON.stringify(row));
+  return [...left.values()];
 }
 
 function referringColumns(key: ForeignKey): Parameters<typeof hasKeyIn>[0] {
@@ -263,23 +273,51 @@ function referringColumns(key: ForeignKey): Parameters<typeof hasKeyIn>[0] {
   return key.columns.map((name, at) => ({ name, bareType: key.types[at]!, equals: equal[at]! }));
 }
 
-function inBatches(rows: readonly Cells[]): (readonly Cells[])[] {
-  const found: (readonly Cells[])[] = [];
-  for (let at = 0; at < rows.length; at += BATCH_ROWS) found.push(rows.slice(at, at + BATCH_ROWS));
-  return found;
-}
-
-/** Returns the distinct foreign key values of the child rows that match any of the conditions. */
-async function referredValues(client: Client, key: ForeignKey, conditions: readonly string[]): Promise<Cells[]> {
+/** Builds the conflicts for rows without a parent. It stops once it has more than `SHOWN` of them. */
+async function findOrphans(
+  client: Client,
+  role: MergeRole | undefined,
+  key: ForeignKey,
+  child: WrittenTable | undefined,
+  parent: WrittenTable | undefined,
+): Promise<FoundConflict[]> {
   const own = key.columns.map((name) => `c.${quoteName(name)}`);
+  const isThere = own.map((name) => `${name} IS NOT NULL`).join(' AND ');
   const found = new Map<string, Cells>();
-  for (const condition of conditions) {
-    const isThere = own.map((name) => `${name} IS NOT NULL`).join(' AND ');
-    const text = `SELECT DISTINCT ${own.join(', ')} FROM ${ownRows(key.child)} AS c
-      WHERE (${condition}) AND ${isThere}`;
-    for (const row of await readCells(client, text)) found.set(JSON.stringify(row), row);
+  const check = async ({ condition, exempt }: CheckedRows): Promise<void> => {
+    const rows = `${ownRows(key.child)} AS c WHERE (${condition})`;
+    await role?.actAsOwnerOf(key.child);
+    await client.query(`SET LOCAL cursor_tuple_fraction = 1;
+      DECLARE referring NO SCROLL CURSOR FOR SELECT DISTINCT ${own.join(', ')} FROM ${rows} AND ${isThere}`);
+    while (found.size <= SHOWN) {
+      const values = await readCells(client, `FETCH ${BATCH_ROWS} FROM referring`);
+      if (values.length === 0) break;
+      await role?.actAsOwnerOf(key.parent);
+      const parentless = await withoutParents(client, key, values);
+      const missing = without(without(parentless, valuesOf(key.references, parent, 'heldBack')), exempt?.() ?? []);
+      await role?.actAsOwnerOf(key.child);
+      if (missing.length === 0) continue;
+      const text = `SELECT to_json(c), ROW(${own.join(', ')}), ${own.join(', ')}
+        FROM ${rows} AND ${hasKeyIn(referringColumns(key), missing.slice(0, SHOWN + 1))} LIMIT ${SHOWN + 1}`;
+      for (const [row, ...cells] of await readCells(client, text)) found.set(row!, cells);
+    }
+    await client.query('CLOSE referring');
+  };
+  for (const all of [child && judgedRows(key, child), parent && referringRows(key, parent)]) {
+    for (const rows of all ?? []) if (found.size <= SHOWN) await check(rows);
   }
-  return [...found.values()];
+  const referenced = Array.from(found.values(), ([, ...cells]) => cells);
+  const neverThere = without(referenced, valuesOf(key.references, parent, 'gone')).map((row) => JSON.stringify(row));
+  return Array.from(found, ([row, [values, ...cells]]) => ({
+    kind: 'foreign_key',
+    schema: key.child.schema,
+    table: key.child.name,
+    ours: row,
+    ...conflictMessage(
+      neverThere.includes(JSON.stringify(cells)) ? 'referencedRowMissing' : 'referencedRowRemoved',
+      `${key.name}: ${key.parent.schema}.${key.parent.name} has no row with (${key.references.join(', ')}) = ${values}`,
+    ),
+  }));
 }
 
 /**
@@ -309,41 +347,6 @@ async function withoutParents(client: Client, key: ForeignKey, values: readonly 
   return missing.rows.map(([at]) => values[at]!);
 }
 
-/**
- * Builds the conflicts for rows without a parent. `gone` has the referenced values that the merge deleted or changed,
- * as JSON.
- */
-async function orphans(
-  client: Client,
-  key: ForeignKey,
-  conditions: readonly string[],
-  missing: readonly Cells[],
-  gone: ReadonlySet<string>,
-): Promise<FoundConflict[]> {
-  const own = key.columns.map((name) => `c.${quoteName(name)}`).join(', ');
-  const isMissing = hasKeyIn(referringColumns(key), missing.slice(0, SHOWN + 1));
-  const found = new Map<string, Cells>();
-  for (const condition of conditions) {
-    if (found.size > SHOWN) break;
-    const rows = await readCells(
-      client,
-      `SELECT to_json(c), ROW(${own}), ${own} FROM ${ownRows(key.child)} AS c
-       WHERE (${condition}) AND ${isMissing} LIMIT ${SHOWN + 1}`,
-    );
-    for (const [row, ...cells] of rows) found.set(row!, cells);
-  }
-  return Array.from(found, ([row, [values, ...cells]]) => ({
-    kind: 'foreign_key',
-    schema: key.child.schema,
-    table: key.child.name,
-    ours: row,
-    ...conflictMessage(
-      gone.has(JSON.stringify(cells)) ? 'referencedRowRemoved' : 'referencedRowMissing',
-      `${key.name}: ${key.parent.schema}.${key.parent.name} has no row with (${key.references.join(', ')}) = ${values}`,
-    ),
-  }));
-}
-
 async function excluded(client: Client, exclusion: Exclusion, written: WrittenTable): Promise<FoundConflict[]> {
   const { name, kind, values, operators, predicate, areNullsEqual } = exclusion;
   const { schema, name: table } = written.table;
@@ -358,6 +361,7 @@ async function excluded(client: Client, exclusion: Exclusion, written: WrittenTa
   const [one, other] = ['one', 'other'].map((row) => `ROW(${values.map((_, at) => `${row}.v${at}`).join(', ')})::text`);
   const messages = new Set<string>();
   for (const condition of writtenRows(written)) {
+    if (messages.size > SHOWN) break;
     const found = await client.query<{ least: string; greatest: string }>(
       `SELECT DISTINCT LEAST(${one}, ${other}) AS least, GREATEST(${one}, ${other}) AS greatest
        FROM ${rows(condition)} AS one

@@ -4,6 +4,7 @@
  */
 import { setImmediate as letOthersRun } from 'node:timers/promises';
 import type { RowChange } from '../../api/row-comparison.ts';
+import { inBatches } from '../core/spool.ts';
 
 const PIECE_ROWS = 5000;
 const SAMPLED_ROWS = 2000;
@@ -20,7 +21,10 @@ export async function inKeyOrder<T extends RowChange>(
 ): Promise<(readonly T[])[]> {
   if (at < 0) return batches.filter((batch) => batch.length > 0);
   const textOf = (change: RowChange): string => (change.kind === 'insert' ? change.after : change.before)[at]!;
-  const rowCount = batches.reduce((sum, { length }) => sum + length, 0);
+  const all = batches.flat();
+  let last = -Infinity;
+  if (all.every((change) => last <= (last = Number(textOf(change))))) return [...inBatches(all, PIECE_ROWS)];
+  const rowCount = all.length;
   const step = Math.ceil(rowCount / SAMPLED_ROWS);
   const sample = batches.flatMap((batch) => batch.filter((_, index) => index % step === 0).map(textOf));
   const toPlace = sample.every((text) => Number.isFinite(Number(text))) ? Number : String;

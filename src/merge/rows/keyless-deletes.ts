@@ -10,6 +10,9 @@ import type { WithPath } from '../core/owners-path.ts';
 import { readCells, type Table } from '../core/tables.ts';
 
 const FETCHED_ROWS = 5000;
+/** Limits on the number and total size of the rows that one scan looks for. */
+const WANTED_ROWS_MAX = 200_000;
+const WANTED_CHARACTERS_MAX = 32 * 1024 * 1024;
 
 /** Collects the rows to delete from a table without a key. `T` is the caller's data for each row. */
 export class KeylessDeletes<T> {
@@ -18,6 +21,7 @@ export class KeylessDeletes<T> {
   /** The rows still to delete, keyed by their cells as JSON. */
   readonly #wanted = new Map<string, T[]>();
   #wantedCount = 0;
+  #characters = 0;
   /** For each column, the text values of the rows to delete. NULL is an empty string, as `format()` prints it. */
   readonly #texts: readonly Set<string>[];
 
@@ -34,9 +38,15 @@ export class KeylessDeletes<T> {
     if (!this.#wanted.has(line)) this.#wanted.set(line, []);
     this.#wanted.get(line)!.push(row);
     this.#wantedCount++;
+    this.#characters += line.length;
     cells.forEach((cell, at) => this.#texts[at]!.add(cell ?? ''));
   }
 
+  get isFull(): boolean {
+    return this.#wantedCount >= WANTED_ROWS_MAX || this.#characters >= WANTED_CHARACTERS_MAX;
+  }
+
+  /** Deletes the rows that were added since the last call. */
   async run(
     client: Client,
     withPath: WithPath,
@@ -62,7 +72,10 @@ export class KeylessDeletes<T> {
       }
     }
     await client.query('CLOSE keyless');
-    return { deleted, missing: [...this.#wanted.values()].flat() };
+    const missing = [...this.#wanted.values()].flat();
+    for (const each of [this.#wanted, ...this.#texts]) each.clear();
+    [this.#wantedCount, this.#characters] = [0, 0];
+    return { deleted, missing };
   }
 
   /**

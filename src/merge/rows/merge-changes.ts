@@ -16,10 +16,10 @@ import { StrataError } from '../../base/errors.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { AlreadyMerged, isSmall } from './already-merged.ts';
 import { isNamed } from '../diff/compare-databases.ts';
-import { compareRows } from '../diff/compare-rows.ts';
+import { compareRows, isInKeyOrder } from '../diff/compare-rows.ts';
 import { Composites } from './composites.ts';
-import { conflictMessage } from '../core/conflict-messages.ts';
-import type { Conflicts } from '../core/conflicts.ts';
+import { conflictMessage, verbatimMessage } from '../core/conflict-messages.ts';
+import { BOTH_SIDES, type Conflicts } from '../core/conflicts.ts';
 import type { WrittenTable } from './constraints.ts';
 import type { Conversions } from './altered/conversions.ts';
 import { SharedKeys } from './altered/shared-keys.ts';
@@ -27,13 +27,14 @@ import { readNewNumbers, separateNewNumbers } from './altered/new-numbers.ts';
 import { inKeyOrder } from './key-order.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import type { MergedSides } from '../core/open-merge.ts';
+import { heirsOf } from '../schema/dropped-data.ts';
 import { columnKey } from '../schema/merge-schema.ts';
 import { type MergedChange, TableMerge } from './merge-table.ts';
 import { toolTableOf } from './migration-tools.ts';
 import { NO_VALUE, oldCellOf } from '../core/added-column-values.ts';
 import { OWN_PATH } from '../core/owners-path.ts';
-import { CHANGES_MAX, IS_DATA_EXCEPTION, cherryPickedKeys } from './cherry-picked-keys.ts';
-import { keyOfChange, EarlierCherryPicks, CherryPickRecorder } from './earlier-cherry-picks.ts';
+import { IS_DATA_EXCEPTION, selectPicked } from './cherry-picked-keys.ts';
+import { EarlierCherryPicks, CherryPickRecorder } from './earlier-cherry-picks.ts';
 import { PREFETCH_MIN, prefetchAhead, prefetchAsChanged } from '../diff/prefetch.ts';
 import { asOfNow, namesOf } from './recorded-tables.ts';
 import {
@@ -46,15 +47,23 @@ import {
   renumberingNote,
   sumOfRenumbered,
 } from './renumber.ts';
-import type { RetypedColumns } from './retyped-columns.ts';
+import type { RetypedColumns } from './altered/retyped-columns.ts';
+import { rejectRepeatedRules, withoutUnlogged } from './reverted-tables.ts';
 import { unmatchedRules, ruleOf } from './rules.ts';
 import { findSameRows, surrogateKeyOf } from './same-rows.ts';
 import { ToolTables } from './tool-tables.ts';
 import { pairTables, type ReadPart, type TablePair, withoutKey } from '../diff/table-pairs.ts';
+import type { SpoolStore } from '../core/spool.ts';
+import type { RepairScript } from '../repair/repair-script.ts';
 import { type Column, readTables, type Table, withKey } from '../core/tables.ts';
 import type { MergeRole } from '../core/user-privileges.ts';
 
 const READ_AHEAD_CHARACTERS = 32 * 1024 * 1024;
+const READ_AHEAD_ROWS = 200_000;
+/** The limit on the source's new rows in tables that may be renumbered. Their IDs are held in memory, and stored. */
+const NEW_IDS_MAX = 500_000;
+/** Finished tables may together hold this much in rows that wait for the verification pass. */
+const UNVERIFIED_CHARACTERS_MAX = 16 * 1024 * 1024;
 /**
  * Limits on the number and total size of the changed rows that the merge looks for in one scan of a table without a
  * key.
@@ -67,6 +76,7 @@ const SCANNED_CHARACTERS = 8 * 1024 * 1024;
  */
 const OF_USERS = /^(?:P0|42|2F|38|39|0A)/;
 const NOT_RENUMBERED = 'no rows are renumbered because it is unknown which rows came from another merge';
+const NOT_PAIRED = 'too many rows are new to look for those that both branches inserted under different keys';
 const PICKED_UNSURE =
   'it is unknown which rows an earlier cherry-pick copied: if a branch has since reverted such a row, ' +
   'the merge does not detect it';
@@ -76,6 +86,9 @@ const APPLIED_ONCE =
 const APPLIED_TWICE =
   'the table has no key, and changes that both branches made identically are applied twice: ' +
   'use the once rule if they are the same change';
+const MAY_BE_REVERTED =
+  'the table has no key, and a later commit or revert has already made some of the same changes: ' +
+  'resolve with ours to skip those, or individually with theirs to make them again';
 const DELETES_SKIPPED =
   'the target branch dropped this table, and the source branch deleted rows from it: ' +
   'if the target copied those rows elsewhere, delete them there';
@@ -101,6 +114,10 @@ export interface ChangesToMerge {
    * (`PairOptions.own`).
    */
   readonly own: ReadonlyMap<string, Table>;
+  readonly spools: SpoolStore;
+  readonly repair: RepairScript | undefined;
+  /** True to lock all changed tables against writes first, so that no deadlock occurs between their rows. */
+  readonly locksTables: boolean;
 }
 
 /** A group of row changes that the merge applies to one table in one step. */
@@ -148,13 +165,13 @@ export class ChangeMerge {
   #earlier: readonly EarlierTable[] = [];
   /** The table that is being read or written, for error messages. */
   #pair: TablePair | undefined;
-  #changeCount = 0;
-  readonly #changesMax: number;
+  #unverifiedCharacters = 0;
+  /** The files whose changed pages were prefetched for each table. That is done once, however many batches it has. */
+  readonly #fetchedFiles = new Map<TablePair, readonly string[]>();
 
   constructor(context: ChangesToMerge) {
     this.#context = context;
     this.#tools = new ToolTables(context);
-    this.#changesMax = context.merge.changesMax ?? CHANGES_MAX;
   }
 
   /**
@@ -182,8 +199,10 @@ export class ChangeMerge {
         : this.#targetOf(table)?.columns.find(({ name }) => name === column);
     const options = { ...merge.comparison, databaseOids, columnIn, own: this.#context.own };
     const sharedKeys = new SharedKeys(sides, role);
+    const { pairs: found } = pairTables(before, after, options);
+    const compared = merge.isUndo === true ? await withoutUnlogged(sides, found, tables.ours, role, conflicts) : found;
     const pairs: TablePair[] = [];
-    for (const paired of pairTables(before, after, options).pairs) {
+    for (const paired of compared) {
       if (merge.isSchemaOnly === true && toolTableOf(paired.afterTable) === undefined) continue;
       const target = this.#targetOf(paired.afterTable);
       const keyed = target && merge.pick === undefined ? await sharedKeys.find(paired, target) : undefined;
@@ -193,9 +212,8 @@ export class ChangeMerge {
     }
     const newNumbers = await readNewNumbers(sides, this.#context.newColumns, role);
     this.idleRules = unmatchedRules(merge.rules, [...before, ...after, ...this.#targets.values()]);
-    const missing = merge.pick?.find(({ table }) => !pairs.some((pair) => isNamed(pair.table, table)));
-    if (missing !== undefined)
-      throw new StrataError('not-found', `table ${JSON.stringify(missing.table)} does not exist`);
+    await this.#checkPicked(pairs);
+    if (this.#context.locksTables) await this.#lockChanged(pairs);
     const all = [sides.base, sides.theirs, sides.ours];
     await Promise.all(all.map((client) => client.query('SAVEPOINT tables')));
     try {
@@ -221,15 +239,6 @@ export class ChangeMerge {
     await role?.actAsMergeRole();
   }
 
-  count(changes: number): void {
-    this.#changeCount += changes;
-    if (this.#changeCount <= this.#changesMax) return;
-    throw new StrataError(
-      'bad-request',
-      `more than ${this.#changesMax} rows have changed: merge fewer tables at a time`,
-    );
-  }
-
   /**
    * Chooses how to match rows if the target has no unique index on the table's key. Normally the key is removed from
    * the comparison, so rows are matched by all their cells, and an update becomes a delete and an insert.
@@ -246,6 +255,43 @@ export class ChangeMerge {
     return keyed === undefined && (isAllCompared || pair.beforeTable === undefined) ? withoutKey(pair) : pair;
   }
 
+  /** Rejects a selected name that is not that of a table. In a revert, notes the changed heirs that are left out. */
+  async #checkPicked(pairs: readonly TablePair[]): Promise<void> {
+    const { sides, merge, conflicts } = this.#context;
+    for (const { table: name } of merge.pick ?? []) {
+      if (pairs.some(({ table }) => isNamed(table, name))) continue;
+      const root = pairs.find(({ afterTable }) => afterTable.parts.some((part) => isNamed(part, name)))?.table;
+      if (root === undefined) throw new StrataError('not-found', `table ${JSON.stringify(name)} does not exist`);
+      const next = `select ${root.schema}.${root.name}, and its rows by a condition`;
+      throw new StrataError('bad-request', `table ${JSON.stringify(name)} is a partition: ${next}`);
+    }
+    if (merge.isUndo !== true || merge.pick === undefined) return;
+    const isPicked = ({ table }: TablePair): boolean => merge.pick!.some((each) => isNamed(table, each.table));
+    const others = pairs.filter((pair) => !isPicked(pair) && pair.before.parts.length + pair.after.parts.length > 0);
+    for (const { afterTable: parent } of others.length === 0 ? [] : pairs.filter(isPicked)) {
+      for (const { schema, name } of await heirsOf(sides.theirs, parent)) {
+        if (!others.some(({ table }) => table.schema === schema && table.name === name)) continue;
+        const why = `the table inherits from ${parent.schema}.${parent.name}, but is not reverted: select it too`;
+        conflicts.notes.push(`${schema}.${name}: ${why}`);
+      }
+    }
+  }
+
+  async #lockChanged(pairs: readonly TablePair[]): Promise<void> {
+    const { sides, merge, role } = this.#context;
+    const tables = pairs
+      .filter(({ before, after }) => before.parts.length + after.parts.length > 0)
+      .filter(({ table }) => merge.pick?.some((each) => isNamed(table, each.table)) !== false)
+      .flatMap(({ afterTable }) => this.#targetOf(afterTable) ?? []);
+    await role?.actAsMergeRole();
+    if (tables.length > 0)
+      await lockTables(
+        sides.ours,
+        tables.map((table) => ownRows(table)),
+        'EXCLUSIVE',
+      );
+  }
+
   async #mergeTables(pairs: readonly TablePair[]): Promise<void> {
     const { sides, merge, conflicts, role } = this.#context;
     const composites = await Composites.read(sides, pairs, conflicts);
@@ -253,21 +299,27 @@ export class ChangeMerge {
     const numbering = await this.#renumber(pairs);
     const merged: Batch[] = [];
     let ahead: Batch[] = [];
-    let characters = 0;
+    let [characters, rowCount] = [0, 0];
     // Write the configuration tables of extensions first, because generated columns and checks may read them.
     const turnOf = ({ afterTable }: TablePair): number => Number(afterTable.extension === null);
     for (const pair of pairs.toSorted((a, b) => turnOf(a) - turnOf(b))) {
+      // Once a table's first rows are locked, reading ahead serves only to sort the others by key.
+      let isStreamed = false;
       for await (const batch of this.#read(pair, numbering)) {
         if (!composites.fit(pair, batch.changes ?? [])) continue;
         ahead.push(batch);
         if (batch.changes === undefined) merged.push(batch);
         characters += charactersIn(batch.changes ?? []);
-        if (characters <= READ_AHEAD_CHARACTERS) continue;
+        rowCount += batch.changes?.length ?? 0;
+        if (!isStreamed && characters <= READ_AHEAD_CHARACTERS && rowCount <= READ_AHEAD_ROWS) continue;
         await this.#write(ahead);
-        [ahead, characters] = [[], 0];
+        if (conflicts.isFull) return;
+        [ahead, characters, rowCount] = [[], 0, 0];
+        isStreamed = isInKeyOrder(pair);
       }
     }
     await this.#write(ahead);
+    if (conflicts.isFull) return;
     const places = new Map(pairs.map((pair, at) => [pair, at]));
     merged.sort((a, b) => places.get(a.pair)! - places.get(b.pair)!);
     this.tables.push(...merged.map(({ merging }) => merging.counts));
@@ -281,7 +333,7 @@ export class ChangeMerge {
   }
 
   async #write(ahead: readonly Batch[]): Promise<void> {
-    const { sides, merge, role } = this.#context;
+    const { sides, merge, conflicts, role } = this.#context;
     const tables: (readonly [last: Batch, pieces: readonly (readonly MergedChange[])[]])[] = [];
     for (const batches of Map.groupBy(ahead, ({ merging }) => merging).values()) {
       const { pair, merging } = batches[0]!;
@@ -295,7 +347,10 @@ export class ChangeMerge {
       const rowCount = pieces.reduce((sum, { length }) => sum + length, 0);
       if (rowCount < PREFETCH_MIN) continue;
       await role?.actAsOwnerOf(merging.written.table);
-      const files = await prefetchAsChanged(sides.ours, merging.written.table, merge.comparison.changed, rowCount);
+      const files =
+        this.#fetchedFiles.get(pair) ??
+        (await prefetchAsChanged(sides.ours, merging.written.table, merge.comparison.changed, rowCount));
+      this.#fetchedFiles.set(pair, files);
       const isFetched = ({ part }: ReadPart) => files.some((file) => file.endsWith(`/${part.relfilenode}`));
       // Skip prefetching the target's rows by key if the pages that held those rows in the merge base were prefetched
       // above. The rows are still on the same pages in the target, unless the target has written them since.
@@ -305,17 +360,19 @@ export class ChangeMerge {
     for (const [{ pair, merging, changes }, pieces] of tables) {
       this.#pair = pair;
       await role?.actAsOwnerOf(merging.written.table);
-      for (const piece of pieces) await merging.apply(piece);
-      if (changes === undefined) await merging.finish();
+      for (const piece of pieces) if (!conflicts.isFull) await merging.apply(piece);
+      if (changes !== undefined || conflicts.isFull) continue;
+      await merging.finish();
+      this.#unverifiedCharacters += await merging.verifyAbove(UNVERIFIED_CHARACTERS_MAX - this.#unverifiedCharacters);
     }
   }
 
   async *#read(pair: TablePair, numbering: Numbering): AsyncGenerator<Batch> {
-    const { sides, merge, conflicts, role, newColumns, retyped, timeZone } = this.#context;
+    const { sides, merge, conflicts, role, newColumns, retyped, timeZone, spools, repair } = this.#context;
     const { table } = pair;
     const picks = merge.pick?.filter((each) => isNamed(table, each.table));
     if (picks?.length === 0) return;
-    const keys = await cherryPickedKeys(sides, pair, picks);
+    const selection = await selectPicked(sides, pair, picks);
     const target = this.#targetOf(pair.afterTable);
     const hasKey = table.key.length > 0;
     const picked = target && this.#pickedBefore(pair, target);
@@ -324,7 +381,10 @@ export class ChangeMerge {
     if (!withPicked && pair.before.parts.length + pair.after.parts.length === 0) return;
     const translate = numbering.translatorOf(pair);
     const isOnce = this.#isOnce(pair);
-    const skipsEqual = isOnce || merge.hasPartlyCome === true;
+    // A revert that adds a column to the table cannot have been applied before.
+    const mayRepeat =
+      merge.isUndo !== true || !table.columns.some((name) => newColumns.has(columnKey(table.schema, table.name, name)));
+    let skipsEqual = isOnce || (merge.hasPartlyCome === true && mayRepeat);
     const isCounted =
       !hasKey && target !== undefined && (skipsEqual || (merge.isUndo !== true && (await isSmall(sides.ours, target))));
     const come = isCounted ? new AlreadyMerged(sides, pair, target, translate) : undefined;
@@ -337,15 +397,16 @@ export class ChangeMerge {
     // Avoid an unhandled rejection. An error of the prefetch is thrown when `fetched` is awaited.
     fetched?.catch(() => {});
     // In a table without a key, finding the rows that an earlier merge already copied takes a full scan in the base and
-    // in the target. Process many changes at a time, so that fewer scans are needed.
-    const compared = come === undefined ? found : inLargeBatches(found);
+    // in the target. Process many changes at a time, so that fewer scans are needed. The same goes for a condition.
+    const compared = come === undefined && selection?.hasQueries !== true ? found : inLargeBatches(found);
     for await (const all of withPicked ? picked.since(compared, sides.theirs) : compared) {
-      const wanted = keys === undefined ? all : all.filter((change) => keys.has(keyOfChange(pair, change)));
+      const wanted = (await selection?.filter(all)) ?? all;
       await fetched;
       if (wanted.length === 0) continue;
       if (target === undefined && (await this.#areGone(pair, wanted))) continue;
       if (target === undefined || (hasKey && withKey(target, table.key) === undefined))
         return this.#refuseTable(pair, target);
+      if (merging === undefined) rejectRepeatedRules(merge, target);
       if (come !== undefined) await role?.actAsOwnerOf(target);
       merging ??= new TableMerge(sides, pair, target, conflicts, {
         ...{ newColumns, converted: retyped.converted, rules: table.columns.map((name) => this.#ruleOf(pair, name)) },
@@ -353,11 +414,15 @@ export class ChangeMerge {
         conflictAdvice: this.#tools.toolOf(pair)?.conflictAdvice,
         listedRows: merge.listedRows,
         isReviewed: merge.isReviewed === true,
+        isRevert: merge.revertName !== undefined,
+        ...{ spools, repair },
       });
-      this.count(wanted.length);
       if (picks !== undefined) (pickedNow ??= new CherryPickRecorder(pair, target)).add(wanted);
       const unequal = (await come?.without(wanted)) ?? wanted;
+      if (merge.isUndo === true && !isOnce && !hasEqual && unequal.length < wanted.length)
+        skipsEqual = !this.#repeatsEqual(pair);
       hasEqual ||= unequal.length < wanted.length;
+      if (skipsEqual && !isOnce && countDeletes(unequal) < countDeletes(wanted)) merging.noteSkippedDelete();
       const changes = (skipsEqual ? unequal : wanted).map((source): MergedChange => {
         const [change, isPicked] = [translate(source), picked?.has(source) === true];
         return change === source && !isPicked ? source : { ...change, source, isPicked };
@@ -366,7 +431,7 @@ export class ChangeMerge {
     }
     await fetched;
     if (merging === undefined) return;
-    if (hasEqual && !isOnce && picked?.isUnsure !== true)
+    if (hasEqual && !isOnce && merge.isUndo !== true && picked?.isUnsure !== true)
       conflicts.notes.push(`${table.schema}.${table.name}: ${skipsEqual ? APPLIED_ONCE : APPLIED_TWICE}`);
     if (pickedNow !== undefined)
       this.remembered.push({ oid: target!.oid, names: namesOf(target!), picked: pickedNow.remembered(timeZone) });
@@ -374,6 +439,18 @@ export class ChangeMerge {
       if (bareType === 'oid') conflicts.notes.push(`${table.schema}.${table.name}.${name}: ${NO_OBJECTS}`);
     }
     yield { pair, merging, changes: undefined };
+  }
+
+  /**
+   * Asks whether a revert must repeat changes that later commits have made to a table without a key. `--theirs` does
+   * not repeat them, because the table already has the earlier rows.
+   */
+  #repeatsEqual({ table: { schema, name } }: TablePair): boolean {
+    const { conflicts } = this.#context;
+    const conflict = { kind: 'count', schema, table: name, ...verbatimMessage(MAY_BE_REVERTED) } as const;
+    const side = conflicts.sideOf(conflict);
+    if (side === undefined) conflicts.add(conflict, BOTH_SIDES);
+    return side === 'theirs' && conflicts.isResolvedIndividually(conflict);
   }
 
   async #compare(pair: TablePair): Promise<AsyncIterable<readonly RowChange[]>> {
@@ -421,9 +498,10 @@ export class ChangeMerge {
    * advances if the merge is rejected as too large.
    */
   async #newRows(pairs: readonly TablePair[]): Promise<NewRows[]> {
-    const { sides, merge, role } = this.#context;
+    const { sides, merge, conflicts, role } = this.#context;
     const found: NewRows[] = [];
-    let changeCount = 0;
+    const idsMax = merge.newIdsMax ?? NEW_IDS_MAX;
+    let idCount = 0;
     for (const pair of pairs) {
       const target = this.#targetOf(pair.afterTable);
       if (target === undefined || toolTableOf(target) !== undefined) continue;
@@ -438,16 +516,21 @@ export class ChangeMerge {
       const inserted: string[] = [];
       for await (const changes of picked.since(await this.#compare(pair), sides.theirs)) {
         for (const change of changes) if (change.kind === 'insert') inserted.push(change.after[at]!);
-        // Count these changes towards the limit on the rows that one merge may change. For a cherry-pick, count only
-        // the source's inserts, but all of them. The rows to cherry-pick have not been selected yet, and may reference
-        // any inserted row.
-        changeCount += changes.filter(({ kind }) => kind === 'insert' || merge.pick === undefined).length;
-        if (changeCount <= this.#changesMax) continue;
+        // A cherry-pick needs all of the source's inserts too, because the selected rows may reference any of them.
+        if (idCount + inserted.length > idsMax) break;
+      }
+      if (idCount + inserted.length > idsMax) {
+        const name = `${target.schema}.${target.name}`;
+        if (ruled === undefined && ids.size === 0) {
+          conflicts.notes.push(`${name}: ${NOT_PAIRED}`);
+          continue;
+        }
         const message =
-          `more than ${this.#changesMax} rows have changed in ${target.schema}.${target.name} and other renumbered ` +
-          'tables: change the ids of the rows in their branch, and cherry-pick fewer rows at a time';
+          `more than ${idsMax} rows are new in ${name} and other renumbered tables: ` +
+          'change the ids of the rows in their branch, and merge without the renumber rule';
         throw new StrataError('bad-request', message);
       }
+      idCount += inserted.length;
       const isUnsure = merge.isBaseUnsure === true || picked.isUnsure;
       const pairsRows = surrogate === column && !isUnsure && inserted.length > 0;
       found.push({ pair, target, column, ids, inserted, isRuled: ruled !== undefined, isUnsure, pairsRows });
@@ -616,6 +699,10 @@ async function* inLargeBatches(batches: AsyncIterable<readonly RowChange[]>): As
     [large, characters] = [[], 0];
   }
   yield large;
+}
+
+function countDeletes(changes: readonly RowChange[]): number {
+  return changes.filter(({ kind }) => kind !== 'insert').length;
 }
 
 function charactersIn(changes: readonly RowChange[]): number {

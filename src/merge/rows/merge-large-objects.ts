@@ -51,20 +51,14 @@ const END = [2 ** 32 - 1, 2 ** 31 - 1] as const;
 
 /**
  * Merges large objects. Requires superuser sessions in the merge's transactions. `oids` are the objects that may
- * differ, and `count` receives the number of changes.
+ * differ.
  */
-export async function mergeLargeObjects(
-  sides: MergedSides,
-  oids: Oids,
-  conflicts: Conflicts,
-  count: (changes: number) => void,
-): Promise<MergedTable> {
+export async function mergeLargeObjects(sides: MergedSides, oids: Oids, conflicts: Conflicts): Promise<MergedTable> {
   const { base, theirs, ours } = sides;
   const counts = { ...LARGE_OBJECTS, inserted: 0, updated: 0, deleted: 0 };
   const apply = async (oids: readonly string[], present: ReadonlyMap<string, Cells>): Promise<void> => {
-    const changes = await compareLargeObjects(base, theirs, oids);
-    count(changes.length);
-    await applyChanges(changes, present, sides, conflicts, counts);
+    if (conflicts.isFull) return;
+    await applyChanges(await compareLargeObjects(base, theirs, oids), present, sides, conflicts, counts);
   };
   const oidsHere = new Oids();
   for (const some of oids) {

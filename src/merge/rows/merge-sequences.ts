@@ -35,6 +35,8 @@ export interface Numbered extends Record<keyof MergedSides, ReadonlyMap<string, 
   /** The current value of each target sequence that the merge's schema statements may drop. */
   readonly states: ReadonlyMap<string, SequenceState>;
   readonly hasStatements: boolean;
+  /** The tables whose sequences must be advanced past their values, even if the merge keeps those sequences. */
+  readonly refilled: readonly Table[];
 }
 
 const CYCLIC = `SELECT nspname AS schema, relname AS name
@@ -61,6 +63,7 @@ export async function readNumbered(
   sides: MergedSides,
   baseTables: readonly Table[],
   statements: readonly string[],
+  refilled: readonly Table[],
 ): Promise<Numbered> {
   const [base, theirs, ours] = await Promise.all([sides.base, sides.theirs, sides.ours].map(readNumberedColumns));
   const text = statements.join('\n');
@@ -69,7 +72,15 @@ export async function readNumbered(
     sides.ours,
     altered.map(({ sequence }) => sequence),
   );
-  return { base: base!, theirs: theirs!, ours: ours!, baseTables, states, hasStatements: statements.length > 0 };
+  return {
+    base: base!,
+    theirs: theirs!,
+    ours: ours!,
+    baseTables,
+    refilled,
+    states,
+    hasStatements: statements.length > 0,
+  };
 }
 
 /**
@@ -178,7 +189,8 @@ async function byColumns(
 ): Promise<string[]> {
   const statements: string[] = [];
   for (const [key, column] of numbered.hasStatements ? await readNumberedColumns(sides.ours) : numbered.ours) {
-    if (!hasAnother(numbered, key, column)) continue;
+    const isRefilled = numbered.refilled.some((table) => nameOf(table) === nameOf(column.table));
+    if (!isRefilled && !hasAnother(numbered, key, column)) continue;
     const [sequence, { isRising, isCyclic, min, max }] = [nameOf(column.sequence), column.sequence];
     // The column's sequence after the merge must be advanced past the values that both sides have used, so find the
     // column's sequence on each side. Ignore a sequence that counts in the opposite direction to the merged one,

@@ -23,7 +23,7 @@ import { BOTH_SIDES, type Conflicts, type FoundConflict } from '../core/conflict
 import { Backfills } from './altered/backfills.ts';
 import { MissingColumns } from './altered/missing-columns.ts';
 import { AmbiguousChanges } from './ambiguous-changes.ts';
-import type { WrittenTable } from './constraints.ts';
+import type { WrittenRow, WrittenTable } from './constraints.ts';
 import { KeylessDeletes } from './keyless-deletes.ts';
 import { ListedRows } from '../core/listed-rows.ts';
 import { lockTables } from '../core/lock-tables.ts';
@@ -55,6 +55,8 @@ import {
 } from '../core/three-way.ts';
 import { updateUntouched } from './untouched-rows.ts';
 import { SetDigest } from '../core/set-digest.ts';
+import { inBatches, Spool, type SpoolStore } from '../core/spool.ts';
+import type { RepairedRow, RepairScript } from '../repair/repair-script.ts';
 
 const BATCH_ROWS = 500;
 /**
@@ -62,12 +64,18 @@ const BATCH_ROWS = 500;
  * A group with less than 1/`GROUPS_MAX` of a batch's changes is read and merged row by row instead.
  */
 const GROUPS_MAX = 16;
+/** The number of chunks of postponed rows that are sorted together by their unique values. */
+const SORTED_CHUNKS = 8;
 
 const NO_KEY = conflictMessage('noKey');
 const ALREADY_GONE =
   'the source branch deleted or updated this row, and the target branch no longer has it: ' +
   'resolve with ours to skip the deletion';
 const BOTH_VERSIONS = 'the table has no key: if both branches updated the same row, the merge keeps both versions';
+const NO_EARLIER_VERSION =
+  'the table has no key, and some rows that the reverted commits wrote were changed or deleted later, so their ' +
+  'earlier versions would return too: resolve this conflict individually with theirs and delete those versions ' +
+  'afterwards, or revert only the other tables';
 const NEW_DEFAULTS =
   'the branches share no key for this table, so a row that the source branch updated is replaced, ' +
   'and gets a new default value in this column';
@@ -114,6 +122,10 @@ export interface TableMergeOptions {
    * comparison with a reviewed merge.
    */
   readonly isReviewed: boolean;
+  readonly isRevert: boolean;
+  readonly spools: SpoolStore;
+  /** Receives each write, if the merge produces a repair script. */
+  readonly repair: RepairScript | undefined;
 }
 
 export class TableMerge {
@@ -144,7 +156,21 @@ export class TableMerge {
   readonly #ownRows: string;
   readonly #columns: string;
   /** Inserts, and updates that change a row's value in a unique index. They are written after all other changes. */
-  readonly #placed: Statement[] = [];
+  readonly #placed: Spool<PlacedRow>;
+  /** True if `#placed` includes an update. */
+  #isAnyMoved = false;
+  /** True if one of those updates changes a column that UPDATE cannot set. */
+  #isAnyMadeAnew = false;
+  readonly #writtenRows: Spool<WrittenRow>;
+  readonly #goneRows: Spool<Cells>;
+  readonly #repair: RepairScript | undefined;
+  readonly #isRevert: boolean;
+  #isAnyDeleteMissing = false;
+  #isAnyDeleteSkipped = false;
+  /** In a table without a key that gets a column back: how many rows with these other cells the target has removed. */
+  readonly #removed = new Map<string, number>();
+  /** The positions in `#placed` of the rows that are left out, because they would bring back such a row. */
+  readonly #skipped = new Set<number>();
   readonly #keylessDeletes: KeylessDeletes<Exclude<RowChange, { kind: 'insert' }>>;
   readonly #missing: MissingColumns;
   readonly #secondDiff: RowVerifier;
@@ -215,7 +241,12 @@ export class TableMerge {
     this.#listed = new ListedRows(columns, this.#keyAt, options.listedRows ?? 0);
     if (options.isReviewed) this.#digest = new SetDigest();
     if (options.listedRows !== undefined) this.counts.listed = { key, rows: this.#listed.rows };
-    this.written = { table: target, key, written: [], updated: new Map(), gone: [], heldBack: [] };
+    this.#placed = new Spool(options.spools);
+    this.#writtenRows = new Spool(options.spools);
+    this.#goneRows = new Spool(options.spools);
+    this.#repair = options.repair;
+    this.#isRevert = options.isRevert;
+    this.written = { table: target, key, written: this.#writtenRows, gone: this.#goneRows, heldBack: [] };
   }
 
   async fetchPages(changes: readonly RowChange[]): Promise<void> {
@@ -233,6 +264,11 @@ export class TableMerge {
     for (let at = 0; at < left.length; at += BATCH_ROWS) await this.#applyBatch(left.slice(at, at + BATCH_ROWS));
   }
 
+  /** Call it if a deletion from a table without a key is left out, because the target no longer has the row. */
+  noteSkippedDelete(): void {
+    this.#isAnyDeleteSkipped = true;
+  }
+
   /**
    * Finishes merging the table: writes the postponed inserts and updates of unique values, and adds the notes. Call it
    * after all changes are applied.
@@ -240,13 +276,23 @@ export class TableMerge {
   async finish(): Promise<void> {
     this.#missing.report(this.#conflicts);
     await this.#deleteWhole();
-    const inserted = () => this.#placed.flatMap(({ change }) => (change.kind === 'insert' ? [change.after] : []));
+    this.#skipRemoved();
+    this.#refuseBothVersions();
+    this.#noteReplacedRows();
+    const inserted = () => this.#insertedRows();
     await this.#told.explainGone(inserted);
-    await this.#expect(await this.#place());
+    await this.#place();
+    for (const spool of [this.#writtenRows, this.#goneRows]) spool.flush();
     if (this.#digest !== undefined) this.counts.digest = this.#digest.text();
     await this.#told.explainNotUnique();
     this.#conflicts.notes.push(...((await this.#ambiguous?.notes(inserted, this.#isBaseUnsure)) ?? []));
     if (this.#conflicts.all.length === 0) this.#conflicts.notes.push(...(await this.#backfills.notes(inserted)));
+  }
+
+  /** Reads the written rows back now if they take more than `characters` of memory. Returns what they still take. */
+  async verifyAbove(characters: number): Promise<number> {
+    if (this.#secondDiff.bufferedCharacters > characters) await this.#secondDiff.compare();
+    return this.#secondDiff.bufferedCharacters;
   }
 
   /**
@@ -318,10 +364,14 @@ export class TableMerge {
         this.#addToDigest(updates[at]!, 'updated', places);
         const { before, after } = updates[at]!;
         this.#listed.add(before, (column) => (changed.includes(column) ? after[column] : undefined));
-        this.written.written.push(rows[at]!.key);
-        this.written.updated.set(rows[at]!.key, columns);
+        this.#writtenRows.push([rows[at]!.key, places]);
         this.counts.updated++;
       }
+      const placed = (cells: Cells) => new Map(places.map((place, at) => [place, cells[at]!]));
+      await this.#repair?.add(
+        this.#keyed,
+        Array.from(found, (at) => ({ ...rows[at]!, before: placed(rows[at]!.before), after: placed(rows[at]!.after) })),
+      );
       await this.#secondDiff.expect(
         Array.from(found, (at) => ({ key: rows[at]!.key, places, cells: rows[at]!.after })),
       );
@@ -355,18 +405,22 @@ export class TableMerge {
       this.#ambiguous?.seeRow(change, ours);
       if (conflicts.length > 0) this.#holdBack(change);
       if (conflicts.length > 0 || action.kind === 'none') continue;
-      const does = this.#rowSqlFor(action, found, row);
-      if (does === undefined) continue;
-      const isPlaced = does.counted === 'inserted' || does.left !== undefined;
-      (isPlaced ? this.#placed : statements).push({ ...does, change, ours });
+      if (action.kind === 'insert') {
+        this.#postponeInsert(change, this.#keyOf(row));
+        continue;
+      }
+      const statement = this.#changeExisting(action, { change, ours: ours!, found: found! });
+      if (statement !== undefined) statements.push(statement);
     }
     await this.#told.checkResolvedValues();
     const error = await this.#tryToEnd(() => this.#write(statements.map(({ sql }) => sql)));
-    if (error === undefined) return this.#expect(statements);
-    const isSame = isDeepStrictEqual(await this.#present(changes), present);
-    if (!isSame) throw new StrataError('unavailable', CONCURRENT_CHANGE);
-    const refused = new Set(await this.#executeHalves(statements, error));
-    await this.#expect(statements.filter((each) => !refused.has(each)));
+    if (error !== undefined && !isDeepStrictEqual(await this.#present(changes), present)) {
+      throw new StrataError('unavailable', CONCURRENT_CHANGE);
+    }
+    const refused = new Set(error && (await this.#executeHalves(statements, error)));
+    const written = statements.filter((each) => !refused.has(each));
+    await this.#addToScript(written);
+    await this.#expect(written);
   }
 
   /**
@@ -447,88 +501,173 @@ export class TableMerge {
     return { rule: typeof rule === 'object' && 'take' in rule ? rule.take : rule, type: bareType, collation };
   }
 
-  /**
-   * Writes the row changes that can collide in a unique index: inserts, and updates of an indexed value. Returns those
-   * that succeeded.
-   *
-   * If they collide with each other, the updated rows are deleted first and then reinserted. An update can still fail.
-   * If that conflict is resolved in favour of the target, the row keeps its old unique value, which another row may
-   * have taken. All other changes are then rolled back and written again.
-   */
-  async #place(): Promise<readonly Statement[]> {
-    let rows: readonly Statement[] = this.#placed;
-    if (rows.some(({ left }) => left !== undefined)) {
-      if (await this.#placeAtOnce(rows)) return rows;
-      // If a foreign key references this table, lock the whole table before rows are deleted and reinserted. Otherwise,
-      // a client's foreign key check could wait for such a row, and then fail because it sees the row as deleted.
-      if (this.#target.isReferenced) await lockTables(this.#client, [this.#ownRows], 'EXCLUSIVE');
+  /** Writes the row changes that can collide in a unique index: inserts, and updates of an indexed value. */
+  async #place(): Promise<void> {
+    if (!this.#isAnyMoved) {
+      for (const rows of this.#placedStatements()) {
+        const refused = new Set(await this.#executeAll(rows));
+        const written = rows.filter((row) => !refused.has(row));
+        await this.#addToScript(written);
+        await this.#expect(written);
+      }
+      return;
     }
-    for (let direction = 1; ; direction = -direction) {
+    const isInPlace = await this.#placeAtOnce();
+    const refused = isInPlace ? undefined : await this.#reinsert();
+    const placed = () => this.#placedStatements(refused);
+    for (const rows of placed()) await this.#expect(rows);
+    if (this.#repair === undefined) return;
+    for (const rows of placed()) {
+      const moved = rows.filter(({ left }) => left !== undefined);
+      await (isInPlace
+        ? this.#addToScript(moved)
+        : this.#repair.add(
+            this.#keyed,
+            moved.map(({ change, left }) => this.#deletionOf(change, left!.found)),
+          ));
+    }
+    for (const rows of placed()) {
+      const inserted = rows.flatMap(({ left, cells }) => (left === undefined ? cells! : isInPlace ? [] : left.row));
+      await this.#repair.add(
+        this.#keyed,
+        inserted.map((after) => ({ key: [], after })),
+      );
+    }
+  }
+
+  /** Tries to write all postponed rows with plain UPDATE and INSERT. Returns false if that violates a constraint. */
+  async #placeAtOnce(): Promise<boolean> {
+    if (this.#isAnyMadeAnew) return false;
+    await this.#client.query('SAVEPOINT merged');
+    const error = await this.#tryToEnd(async () => {
+      for (const rows of this.#placedStatements()) await this.#run(rows.flatMap(({ left }) => left?.stay ?? []));
+      for (const rows of this.#placedStatements()) await this.#run(rows.flatMap(({ left, sql }) => (left ? [] : sql)));
+      await this.#client.query('RELEASE merged');
+    });
+    return error === undefined;
+  }
+
+  /**
+   * Writes postponed rows that collide with each other: the updated rows are deleted first, and then reinserted.
+   * Returns a flag for each row of `#placed`, which is 1 if the row was rejected.
+   *
+   * An update can still fail. If that conflict is resolved in favour of the target, the row keeps its old unique value,
+   * which another row may have taken. All other changes are then rolled back and written again.
+   */
+  async #reinsert(): Promise<Uint8Array> {
+    // If a foreign key references this table, lock the whole table before rows are deleted and reinserted. Otherwise, a
+    // client's foreign key check could wait for such a row, and then fail because it sees the row as deleted.
+    if (this.#target.isReferenced) await lockTables(this.#client, [this.#ownRows], 'EXCLUSIVE');
+    const refused = new Uint8Array(this.#placed.length);
+    // After the first attempt, sort the rows by their values in unique indexes, alternating between ascending and
+    // descending order. If all values were shifted up or down, one of the two orders frees each value before another
+    // row takes it.
+    const placeOf = ({ left }: Statement): string => left?.place ?? '';
+    for (let direction = 0; ; direction = direction === 1 ? -1 : 1) {
       await this.#client.query('SAVEPOINT placed');
-      await this.#executeAll(rows.flatMap((row) => (row.left === undefined ? [] : [{ ...row, sql: row.left.leave }])));
-      const refused = new Set(await this.#executeAll(rows));
-      rows = rows.filter((row) => !refused.has(row));
-      if (this.#conflicts.all.length > 0 || ![...refused].some(({ left }) => left !== undefined)) break;
+      for (const rows of this.#placedStatements(refused)) {
+        await this.#executeAll(rows.flatMap((row) => (row.left ? [{ ...row, sql: row.left.leave }] : [])));
+      }
+      let isAnyBack = false;
+      for (const chunks of inBatches(this.#placedStatements(refused, direction < 0), direction ? SORTED_CHUNKS : 1)) {
+        const rows = chunks.flat();
+        if (direction !== 0) rows.sort((a, b) => direction * BY_NUMBER.compare(placeOf(a), placeOf(b)));
+        for (const { index, left } of await this.#executeAll(rows)) {
+          refused[index!] = 1;
+          isAnyBack ||= left !== undefined;
+        }
+      }
+      if (this.#conflicts.all.length > 0 || !isAnyBack) break;
       await this.#client.query('ROLLBACK TO placed; RELEASE placed');
-      // Before the next attempt, sort the rows by their values in unique indexes, alternating between ascending and
-      // descending order. If all values were shifted up or down, one of the two orders frees each value before another
-      // row takes it.
-      const placeOf = ({ left }: Statement): string => left?.place ?? '';
-      rows = rows.toSorted((a, b) => direction * BY_NUMBER.compare(placeOf(a), placeOf(b)));
     }
     await this.#client.query('RELEASE placed');
-    return rows;
+    return refused;
   }
 
-  /** Tries to write all rows with plain UPDATE and INSERT. Returns false if that violates a constraint. */
-  async #placeAtOnce(rows: readonly Statement[]): Promise<boolean> {
-    const [moved, others] = [true, false].map((isMoved) => rows.filter(({ left }) => (left !== undefined) === isMoved));
-    const updates = moved!.flatMap(({ left }) => left!.stay ?? []);
-    if (updates.length < moved!.length) return false;
-    const all = [...updates, ...others!.map(({ sql }) => sql)];
-    await this.#client.query('SAVEPOINT merged');
-    return (await this.#tryToEnd(() => this.#write(all))) === undefined;
-  }
-
-  #rowSqlFor(
-    action: Exclude<ReturnType<typeof decide>['action'], { kind: 'none' }>,
-    found: Cells | undefined,
-    row: Cells,
-  ): Pick<Statement, 'sql' | 'counted' | 'left' | 'cells'> | undefined {
-    const { counts, written } = this;
-    const [keyed, key] = [this.#keyed, this.#keyOf(row)];
-    if (action.kind === 'insert') {
-      counts.inserted++;
-      written.written.push(key);
-      const cells = this.#inTarget(new Map(action.cells.entries()));
-      return { sql: insertRow(keyed, cells), counted: 'inserted', cells };
+  /** Yields the statements of the postponed rows, except those flagged in `refused`, one chunk at a time. */
+  *#placedStatements(refused?: Uint8Array, isLastFirst = false): Generator<Statement[]> {
+    for (const rows of this.#placed.chunks(isLastFirst)) {
+      if (this.#conflicts.isFull) return;
+      yield rows
+        .filter(({ index }) => refused?.[index] !== 1 && !this.#skipped.has(index))
+        .map((row) => this.#statementOf(row));
     }
+  }
+
+  *#insertedRows(): Generator<Cells> {
+    for (const { change } of this.#placed) if (change.kind === 'insert') yield change.after;
+  }
+
+  #statementOf({ index, change, moved }: PlacedRow): Statement {
+    const keyed = this.#keyed;
+    if (moved === undefined) {
+      const cells = this.#inTarget(new Map((change as Exclude<RowChange, { kind: 'delete' }>).after.entries()));
+      return { index, change, ours: undefined, sql: insertRow(keyed, cells), counted: 'inserted', cells };
+    }
+    const { ours, found } = moved;
+    const [key, cells] = [this.#keyOfChange(change), new Map(moved.cells)];
+    const row = new Map<number, MergedCell>([...found.entries(), ...cells]);
+    const place = this.#target.columns.flatMap(({ name }, at) =>
+      this.#target.constrained.includes(name) ? [row.get(at)!] : [],
+    );
+    const left = {
+      ...{ leave: deleteRow(keyed, key), stay: updateRow(keyed, key, cells) },
+      ...{ place: JSON.stringify(place), row, found },
+    };
+    return { index, change, ours, sql: insertRow(keyed, row), counted: 'updated', left, cells };
+  }
+
+  #postponeInsert(change: MergedChange, key: Cells): void {
+    // Register the values for columns that the target lacks now, because they are reported before the row is written.
+    if (change.kind !== 'delete' && this.#places.includes(undefined)) this.#inTarget(new Map(change.after.entries()));
+    this.counts.inserted++;
+    if (key.length > 0) this.#writtenRows.push([key]);
+    this.#placed.push({ index: this.#placed.length, change });
+  }
+
+  /** Returns the statement that updates or deletes a row. Undefined if there is nothing to write, or not yet. */
+  #changeExisting(
+    action: Extract<Decision['action'], { kind: 'update' | 'delete' }>,
+    { change, ours, found }: { readonly change: MergedChange; readonly ours: Cells; readonly found: Cells },
+  ): Statement | undefined {
+    const key = this.#keyOfChange(change);
     if (action.kind === 'delete') {
-      counts.deleted++;
-      written.gone.push(found!);
-      return { sql: deleteRow(keyed, key), counted: 'deleted', cells: undefined };
+      this.counts.deleted++;
+      this.#goneRows.push(found);
+      return { change, ours, sql: deleteRow(this.#keyed, key), counted: 'deleted', cells: undefined };
     }
     const cells = this.#inTarget(action.cells);
     if (cells.size === 0) return undefined;
-    counts.updated++;
-    written.written.push(key);
+    this.counts.updated++;
+    this.#writtenRows.push([key, [...cells.keys()]]);
+    this.#goneRows.push(found);
     const columns = [...cells.keys()].map((place) => this.#target.columns[place]!);
-    written.updated.set(key, columns);
-    written.gone.push(found!);
-    if (columns.some(({ name }) => this.#target.constrained.includes(name))) {
-      const merged = new Map([...found!.entries(), ...cells]);
-      const place = this.#target.columns.flatMap(({ name }, at) =>
-        this.#target.constrained.includes(name) ? [merged.get(at)!] : [],
-      );
-      const isMadeAnew = columns.some(({ isAlwaysGenerated }) => isAlwaysGenerated);
-      const left = {
-        ...{ leave: deleteRow(keyed, key), comeBack: insertRow(keyed, new Map(found!.entries())) },
-        ...(isMadeAnew ? {} : { stay: updateRow(keyed, key, cells) }),
-        ...{ place: JSON.stringify(place), row: merged },
-      };
-      return { sql: insertRow(keyed, merged), counted: 'updated', left, cells };
+    if (!columns.some(({ name }) => this.#target.constrained.includes(name))) {
+      return { change, ours, sql: updateRow(this.#keyed, key, cells), counted: 'updated', cells };
     }
-    return { sql: updateRow(keyed, key, cells), counted: 'updated', cells };
+    this.#isAnyMoved = true;
+    this.#isAnyMadeAnew ||= columns.some(({ isAlwaysGenerated }) => isAlwaysGenerated);
+    this.#placed.push({ index: this.#placed.length, change, moved: { ours, found, cells: [...cells] } });
+    return undefined;
+  }
+
+  /** Adds plain inserts, updates and deletes to the repair script, with the values that each of them replaced. */
+  async #addToScript(written: readonly Pick<Statement, 'change' | 'ours' | 'cells'>[]): Promise<void> {
+    await this.#repair?.add(
+      this.#keyed,
+      written.map(({ change, ours, cells: after }): RepairedRow => {
+        if (ours === undefined) return { key: [], after: after! };
+        const shared = this.#sharedAt.map((at) => [this.#places[at]!, ours[at]!] as const);
+        const before = new Map(shared.filter(([place]) => after?.has(place) !== false));
+        return { key: this.#keyOfChange(change), before, ...(after && { after }) };
+      }),
+    );
+  }
+
+  /** Describes the deletion of a row that is reinserted. The new row repeats all old values, so all are checked. */
+  #deletionOf(change: RowChange, found: Cells): RepairedRow {
+    const isNew = (place: number): boolean => this.#isNew[this.#places.indexOf(place)] === true;
+    return { key: this.#keyOfChange(change), before: new Map([...found.entries()].filter(([at]) => !isNew(at))) };
   }
 
   #asInTarget(row: Cells): Cells {
@@ -563,12 +702,10 @@ export class TableMerge {
    * Applies row changes to a table without a key. Such a table can have duplicate rows, so each change inserts or
    * deletes one copy of a row.
    */
-  #applyWhole(changes: readonly RowChange[]): void {
+  async #applyWhole(changes: readonly RowChange[]): Promise<void> {
     for (const change of changes) {
       if (change.kind === 'insert') {
-        const cells = this.#inTarget(new Map(change.after.entries()));
-        this.#placed.push({ sql: insertRow(this.#keyed, cells), counted: 'inserted', change, ours: undefined, cells });
-        this.counts.inserted++;
+        this.#postponeInsert(change, []);
         continue;
       }
       this.#keylessDeletes.add(
@@ -576,23 +713,66 @@ export class TableMerge {
         change,
       );
     }
+    if (this.#keylessDeletes.isFull) await this.#deleteWhole();
   }
 
   async #deleteWhole(): Promise<void> {
     const { deleted, missing } = await this.#keylessDeletes.run(this.#client, this.#withPath);
+    const isAnyBack = this.#pair.afterTable.columns.some(({ isBack }) => isBack);
     for (const change of missing) {
+      const line = this.#sharedLine(change.before);
+      if (isAnyBack) this.#removed.set(line, (this.#removed.get(line) ?? 0) + 1);
       const index = this.#refuse('count', change, undefined);
       if (index !== undefined) this.#conflicts.explain(index, { kind: 'count', message: ALREADY_GONE });
     }
-    if (missing.length > 0 && this.#placed.length > 0)
-      this.#conflicts.notes.push(`${this.#target.schema}.${this.#target.name}: ${BOTH_VERSIONS}`);
-    const uncompared = this.#target.columns.filter(({ name }) => !this.#pair.table.columns.includes(name));
-    for (const { name } of deleted.length > 0 && this.#placed.length > 0 ? uncompared : [])
-      this.#conflicts.notes.push(`${this.#target.schema}.${this.#target.name}.${name}: ${NEW_DEFAULTS}`);
+    this.#isAnyDeleteMissing ||= missing.length > 0;
     this.counts.deleted += deleted.length;
     for (const change of deleted) this.#addToDigest(change, 'deleted');
     for (const { before } of deleted) this.#listed.add(before, undefined);
-    for (const { before } of deleted) this.written.gone.push(this.#asInTarget(before));
+    // In a column that the merge adds, the old row can have a placeholder instead of a value.
+    for (const { before } of deleted)
+      this.#goneRows.push(this.#asInTarget(before.map((cell, at) => (this.#isNew[at]! ? null : cell))));
+    await this.#addToScript(deleted.map((change) => ({ change, ours: change.before, cells: undefined })));
+  }
+
+  #skipRemoved(): void {
+    for (const { index, change } of this.#removed.size === 0 ? [] : this.#placed) {
+      const line = change.kind === 'insert' ? this.#sharedLine(change.after) : '';
+      const count = this.#removed.get(line) ?? 0;
+      if (count === 0) continue;
+      this.#removed.set(line, count - 1);
+      this.#skipped.add(index);
+      this.counts.inserted--;
+    }
+    if (this.#skipped.size > 0) this.#isAnyDeleteMissing = [...this.#removed.values()].some((count) => count > 0);
+  }
+
+  #sharedLine(row: Cells): string {
+    return JSON.stringify(this.#sharedAt.map((at) => row[at]));
+  }
+
+  /**
+   * Without a key, a revert cannot tell which of its new rows is the earlier version of a row that has changed since.
+   * Preferring a side does not resolve that, because the result would have both versions.
+   */
+  #refuseBothVersions(): void {
+    const isAnyGone = this.#isAnyDeleteMissing || this.#isAnyDeleteSkipped;
+    if (!this.#isRevert || !isAnyGone || this.counts.inserted === 0) return;
+    const { schema, name: table } = this.#target;
+    const conflict = { kind: 'count', schema, table, ...verbatimMessage(NO_EARLIER_VERSION) } as const;
+    const isAccepted =
+      this.#conflicts.isResolvedIndividually(conflict) && this.#conflicts.sideOf(conflict) === 'theirs';
+    if (!isAccepted) this.#conflicts.add(conflict, ['theirs']);
+  }
+
+  /** Adds the notes for a table without a key, in which an update appears as a delete and an insert. */
+  #noteReplacedRows(): void {
+    if (this.#keyAt.length > 0 || this.#placed.length === 0) return;
+    const table = `${this.#target.schema}.${this.#target.name}`;
+    if (this.#isAnyDeleteMissing && !this.#isRevert) this.#conflicts.notes.push(`${table}: ${BOTH_VERSIONS}`);
+    const uncompared = this.#target.columns.filter(({ name }) => !this.#pair.table.columns.includes(name));
+    for (const { name } of this.counts.deleted > 0 ? uncompared : [])
+      this.#conflicts.notes.push(`${table}.${name}: ${NEW_DEFAULTS}`);
   }
 
   async #executeAll(statements: readonly Statement[]): Promise<Statement[]> {
@@ -629,7 +809,8 @@ export class TableMerge {
       this.#told.isNotUnique(index, statement.left?.row ?? statement.cells ?? new Map());
     }
     this.counts[statement.counted]--;
-    if (statement.left !== undefined) await this.#violationBy([statement.left.comeBack]);
+    const { left } = statement;
+    if (left !== undefined) await this.#violationBy([insertRow(this.#keyed, new Map(left.found.entries()))]);
     return [statement];
   }
 
@@ -641,6 +822,11 @@ export class TableMerge {
 
   /** Writes the rows, and releases the savepoint that the caller created. */
   async #write(statements: readonly RowSql[]): Promise<void> {
+    await this.#run(statements);
+    await this.#client.query('RELEASE merged');
+  }
+
+  async #run(statements: readonly RowSql[]): Promise<void> {
     for (let at = 0; at < statements.length; at += BATCH_ROWS) {
       const some = statements.slice(at, at + BATCH_ROWS);
       const results = [await this.#withPath(() => this.#client.query<{ ctid: string }>(textOf(some)))].flat();
@@ -648,7 +834,6 @@ export class TableMerge {
       if (written !== some.length) throw Object.assign(new Error(WRITE_SUPPRESSED.message), { code: CHECK_VIOLATION });
       for (const { ctid } of results.flatMap(({ rows }) => rows)) this.#secondDiff.isAt(ctid);
     }
-    await this.#client.query('RELEASE merged');
   }
 
   /**
@@ -711,7 +896,21 @@ export class TableMerge {
   }
 }
 
+/** A write that waits until the table's other changes are applied. It is stored as JSON. */
+interface PlacedRow {
+  readonly index: number;
+  readonly change: MergedChange;
+  /** Absent for an insert. `found` is the target's row in the order of its own columns. */
+  readonly moved?: {
+    readonly ours: Cells;
+    readonly found: Cells;
+    readonly cells: readonly (readonly [place: number, MergedCell])[];
+  };
+}
+
 interface Statement {
+  /** The row's position among the postponed rows, if it is one of them. */
+  readonly index?: number;
   readonly sql: RowSql;
   readonly counted: 'inserted' | 'updated' | 'deleted';
   /**
@@ -720,9 +919,9 @@ interface Statement {
    */
   readonly left?: {
     readonly leave: RowSql;
-    readonly comeBack: RowSql;
-    /** The UPDATE that changes the row in place. Absent if the change affects a column that UPDATE cannot set. */
-    readonly stay?: RowSql;
+    /** The UPDATE that changes the row in place. */
+    readonly stay: RowSql;
+    readonly found: Cells;
     /** The row's new values in the columns of unique indexes. */
     readonly place: string;
     readonly row: PlacedCells;

@@ -30,7 +30,7 @@ export async function findMoves(
   { base, ours }: { readonly base: Client; readonly ours: Client },
   { pair, target }: { readonly pair: TablePair; readonly target: Table },
   changes: readonly OldChange[],
-  inserted: readonly Cells[],
+  inserted: Iterable<Cells>,
 ): Promise<(Explanation | undefined)[]> {
   const { columns, key } = pair.table;
   const isCompared = (name: string): boolean =>
@@ -59,11 +59,14 @@ export async function findMoves(
     return found.filter((row) => !oldKeys.has(JSON.stringify(row.slice(1))));
   };
   const missing = changes.flatMap(({ kind, before }) => (kind === 'update' ? [lineOfRow(before)] : []));
+  const newInTheirs = new Map(changes.map(({ before }): [string, Cells[]] => [lineOfRow(before), []]));
+  for (const row of inserted) {
+    const line = lineOfRow(row);
+    const alike = newInTheirs.get(line);
+    if (alike !== undefined && alike.length < 2) alike.push([line, ...cellsOf(row, key)]);
+  }
   const moved = {
-    delete: Map.groupBy(
-      inserted.map((row) => [lineOfRow(row), ...cellsOf(row, key)]),
-      ([line]) => line,
-    ),
+    delete: newInTheirs,
     update: Map.groupBy(await newInOurs(missing), ([line]) => line),
   };
   return changes.map(({ kind, before }) => {

@@ -162,7 +162,7 @@ export class TableConflicts {
   }
 
   /** Explains the conflicts of deleted rows whose key has changed. Call it before the source's new rows are written. */
-  async explainGone(inserted: () => readonly Cells[]): Promise<void> {
+  async explainGone(inserted: () => Iterable<Cells>): Promise<void> {
     if (this.#gone.size === 0) return;
     const tables = { pair: this.#pair, target: this.#keyed.table };
     const moves = await findMoves(this.#sides, tables, [...this.#gone.values()], inserted());

@@ -63,9 +63,12 @@ export async function notesOnLostObjects(
   }
   for (const written of tables) {
     for (const { name } of written.table.columns.filter(({ bareType }) => bareType === 'oid')) {
-      const oids = await referenced(written.table, name, writtenRows(written).join(' OR ') || 'false');
-      const [oid] = await unlinkedIn(ours, base, oids);
-      if (oid !== undefined) note(written.table, name, oid, 'target');
+      for (const condition of writtenRows(written)) {
+        const [oid] = await unlinkedIn(ours, base, await referenced(written.table, name, condition));
+        if (oid === undefined) continue;
+        note(written.table, name, oid, 'target');
+        break;
+      }
     }
   }
   return notes;

@@ -5,6 +5,7 @@
 import type { Client } from 'pg';
 import { arrayText, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { hasKey, type KeyColumn } from '../core/by-keys.ts';
+import { printsAs } from '../core/row-statements.ts';
 import type { Column, Table } from '../core/tables.ts';
 
 export interface CellUpdates {
@@ -35,13 +36,7 @@ export async function updateUntouched(
     key.map((_, at) => `new.k${at}`),
   );
   const changes = columns.map(({ name, bareType }, at) => `${quoteName(name)} = new.a${at}::${bareType}`);
-  // Compare as text, because not every type has equality. `format()` prints NULL as an empty string, so NULL is tested
-  // separately, with IS DISTINCT FROM because a composite of NULLs counts as IS NULL.
-  const isSame = columns.map(({ name }, at) => {
-    const [cell, was] = [`old.${quoteName(name)}`, `new.b${at}`];
-    return `(${cell} IS DISTINCT FROM NULL) = (${was} IS NOT NULL)
-      AND pg_catalog.format('%s', ${cell}) COLLATE "C" = COALESCE(${was}, '')`;
-  });
+  const isSame = columns.map(({ name }, at) => printsAs(`old.${quoteName(name)}`, `new.b${at}`));
   const names = [...key.map((_, at) => `k${at}`), ...columns.flatMap((_, at) => [`b${at}`, `a${at}`])];
   const values = [
     ...key.map((_, at) => rows.map((row) => row.key[at]!)),

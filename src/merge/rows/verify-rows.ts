@@ -23,6 +23,8 @@ const BATCH_ROWS = 5000;
  * after all tables are written.
  */
 const BUFFERED_CHARACTERS_MAX = 16 * 1024 * 1024;
+/** What a buffered row counts besides its cells, so that small rows fill the buffer too. */
+const ROW_CHARACTERS = 100;
 
 /**
  * Builds the values that a merged row must have when it is read back. Cells that a merge rule computes in SQL are
@@ -63,9 +65,16 @@ export class RowVerifier {
         this.#rows.set(places, alike);
       }
       alike.push(row);
+      this.#characters += ROW_CHARACTERS;
+      for (const cell of row.key) this.#characters += cell?.length ?? 0;
       for (const cell of row.cells) this.#characters += cell?.length ?? 0;
     }
     if (this.#characters > BUFFERED_CHARACTERS_MAX) await this.compare();
+  }
+
+  /** The approximate size of the rows that are not verified yet. */
+  get bufferedCharacters(): number {
+    return this.#characters;
   }
 
   isAt(ctid: string): void {
@@ -91,6 +100,7 @@ export class RowVerifier {
       }
     }
     this.#rows.clear();
+    this.#ctids.length = 0;
     this.#characters = 0;
   }
 

@@ -37,9 +37,21 @@ const INHERITING_TABLES = `WITH RECURSIVE heirs (heir) AS (
   FROM heirs JOIN pg_class c ON c.oid = heir JOIN pg_namespace n ON n.oid = relnamespace
   WHERE relkind = 'r'`;
 
+/** Selects the stored columns whose type is `$1`, or contains it at any depth. */
+const COLUMNS_OF_TYPE = `WITH RECURSIVE containing (type) AS (
+    SELECT to_regtype($1)::oid
+    UNION SELECT CASE WHEN classid = 'pg_type'::regclass THEN objid
+        ELSE (SELECT reltype FROM pg_class WHERE oid = objid) END
+      FROM containing JOIN pg_depend ON refclassid = 'pg_type'::regclass AND refobjid = type
+      WHERE classid IN ('pg_type'::regclass, 'pg_class'::regclass))
+  SELECT nspname AS schema, relname AS name, attname AS column
+  FROM containing JOIN pg_attribute ON atttypid = type AND attnum > 0
+    JOIN pg_class c ON c.oid = attrelid JOIN pg_namespace n ON n.oid = relnamespace
+  WHERE relkind = 'r'`;
+
 /**
- * Returns the encoded IDs of the tables and columns that the source dropped and the target has written to. The target's
- * tables are read as their owners. `theirTables` must have their post-merge names.
+ * Returns the encoded IDs of the tables, columns and attributes that the source dropped and the target has written to.
+ * The target's tables are read as their owners. `theirTables` must have their post-merge names.
  */
 export async function droppedWithNewValues(
   core: Core,
@@ -69,6 +81,12 @@ export async function droppedWithNewValues(
       for (const each of losing) {
         isNew ||= !isRetained(each, id.name) && (await hasNewValues(clients, each, id.name));
       }
+    } else if (id.kind === 'typeAttribute' && theirs.has(parent!)) {
+      await clients.role?.actAsMergeRole();
+      const users = await clients.ours.query<Name & { column: string }>(COLUMNS_OF_TYPE, [
+        quoteName(id.schema, id.type),
+      ]);
+      for (const each of users.rows) isNew ||= await hasNewValues(clients, each, each.column);
     }
     if (isNew) found.add(core.encodeId(id));
   }
@@ -89,7 +107,8 @@ export async function hasChangedTable({ base, ours, role }: Compared, of: Name):
   return hasChanged;
 }
 
-async function heirsOf(client: Client, { schema, name }: Name): Promise<Name[]> {
+/** Returns a table that is not partitioned, and all tables that inherit from it. */
+export async function heirsOf(client: Client, { schema, name }: Name): Promise<Name[]> {
   return (await client.query<Name>(INHERITING_TABLES, [quoteName(schema, name)])).rows;
 }
 

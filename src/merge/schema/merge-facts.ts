@@ -268,6 +268,7 @@ export function subjectOf(id: StableId): Pick<FoundConflict, 'kind' | 'schema' |
   const schema = 'schema' in id && id.schema !== null ? id.schema : '';
   const name = 'name' in id ? id.name : '';
   if (id.kind === 'userMapping') return { kind: 'schema', schema, table: id.server, column: id.role };
+  if (id.kind === 'typeAttribute') return { kind: 'schema', schema, table: id.type, column: name };
   if ('table' in id) return { kind: 'schema', schema, table: id.table, ...(name === '' ? {} : { column: name }) };
   return { kind: 'schema', schema, table: name };
 }

@@ -46,15 +46,21 @@ const REVOKED = /^REVOKE [A-Z, ]+ ON [A-Z ]*("(?:[^"]|"")+"\."(?:[^"]|"")+") FRO
  */
 const OF_OWN_COLUMNS: ReadonlySet<string> = new Set(['comment', 'default', 'not_null']);
 
+/** With `only`, takes nothing from the source but the properties of these objects, which the base lacks. */
 export async function mergeProperties(
   sides: Readonly<Record<'base' | 'theirs' | 'ours', Client>>,
   conflicts: Conflicts,
+  only?: readonly StableId[],
 ): Promise<MergedProperties> {
-  const [base, theirs, ours] = await Promise.all([
+  const [base, source, ours] = await Promise.all([
     readProperties(sides.base),
     readProperties(sides.theirs),
     readProperties(sides.ours),
   ]);
+  const names = only && new Set(only.map(nameOf));
+  const theirs = names
+    ? new Map([...source].filter(([key, { id }]) => !base.has(key) && names.has(nameOf(id))))
+    : source;
   const wanted = new Map<string, Wanted>();
   const differing = new Set<number>();
   const grantees = new Set<string>();

@@ -23,6 +23,7 @@ import { creationOf, newRoles, noteOnRole, rolesIn } from './new-roles.ts';
 import type { Owned } from '../core/owners-path.ts';
 import { readFacts } from '../diff/read-facts.ts';
 import { readViews } from './refreshed-views.ts';
+import { restoredTables } from './restored-tables.ts';
 import { type Action, statementsOf } from './schema-statements.ts';
 import { statesOfTypeChanges } from './type-changes.ts';
 import { NOT_LOGGED, redacted, Secrets } from '../diff/secrets.ts';
@@ -64,10 +65,14 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
   const [base, theirs, ours] = await Promise.all(
     [sides.base, sides.theirs, sides.ours].map((client) => readFacts(client, secrets, sides.rights)),
   );
-  const facts = { base: base!.factBase, theirs: theirs!.factBase, ours: ours!.factBase };
+  const all = { base: base!.factBase, theirs: theirs!.factBase, ours: ours!.factBase };
+  const only = sides.restoring && restoredTables(core, all, sides.restoring);
+  const facts = { ...all, theirs: only?.theirs ?? all.theirs };
   const written = await droppedWithNewValues(core, sides, facts, sides.tables);
   const merged = mergeFacts(core, facts, conflicts, (id) => written.has(core.encodeId(id)));
-  const database = await mergeDatabaseProperties(sides, conflicts);
+  const database = only
+    ? { statements: [], grantees: [], notes: only.notes }
+    : await mergeDatabaseProperties(sides, conflicts);
   for (const id of await inheritedInOurs(sides.ours, newColumns(facts.ours, merged))) {
     conflicts.add({ ...id, kind: 'schema', ...conflictMessage('inheritedInTarget') });
   }
@@ -76,9 +81,9 @@ export async function mergeSchema(sides: SchemaSides, conflicts: Conflicts): Pro
     if (here === undefined || here.payload['partitionKey'] === payload['partitionKey']) continue;
     conflicts.add({ ...subjectOf(id), ...conflictMessage('partitionedDifferently') });
   }
-  const properties = await mergeProperties(sides, conflicts);
-  const members = await mergeMemberPrivileges(sides, conflicts);
-  const updates = await extensionUpdates(sides, conflicts);
+  const properties = await mergeProperties(sides, conflicts, only?.restored);
+  const members = only ? { early: [], late: [], grantees: [] } : await mergeMemberPrivileges(sides, conflicts);
+  const updates = only ? [] : await extensionUpdates(sides, conflicts);
   if (conflicts.all.length > 0) return { ...NO_STEP, notes: database.notes };
   const plain = dropExpressions(core, facts, merged);
   const early = schemaDuringRowMerge(core, plain.ours, merged, sides);

@@ -37,13 +37,16 @@ const REASONS: Readonly<Record<StaleReason, string>> = {
   definition: 'the definition of an object that it depends on has changed',
 };
 
-/** Returns the views to refresh, in `quoteName()` format. Each view follows those that it reads in the target. */
+/**
+ * Returns the views to refresh, in `quoteName()` format. Each view follows those that it reads in the target. Without
+ * `comparison`, returns only those that the merge has created.
+ */
 export async function viewsToRefresh(
   sides: MergedSides,
-  { changed }: RowComparison,
+  comparison: RowComparison | undefined,
   { emptyViews }: OpenMerge,
 ): Promise<readonly string[]> {
-  const refreshed = await refreshedInTheirs(sides, changed);
+  const refreshed = comparison === undefined ? [] : await refreshedInTheirs(sides, comparison.changed);
   const objects = await readRelations(sides.ours, [...refreshed, ...emptyViews]);
   const readers = await Dependents.find(sides.ours, { objects });
   return readers.sorted(objects).map(({ schema, name }) => quoteName(schema!, name!));

@@ -17,6 +17,8 @@ export interface SchemaSides {
   /** The tables of the merge's source. */
   readonly tables: readonly Table[];
   readonly assumesValues?: AssumesValues;
+  /** If set, the only schema change is to bring back these tables of the source (restored-tables.ts). */
+  readonly restoring?: readonly Table[] | undefined;
 }
 
 /** The planned schema changes. Each string is a separate statement. */

@@ -96,6 +96,10 @@ export class StorageAdmin implements Storage {
     return this.#options.upgrades;
   }
 
+  get commits(): Storage['commits'] {
+    return this.#options.pageserver.commits;
+  }
+
   /** Follows an outside Postgres by physical replication. Its code is loaded on first use. */
   readonly physicalFollower: Follower = {
     run: async (...request) => (await this.#follower()).run(...request),

@@ -42,6 +42,8 @@ export interface Collector {
 export interface StoredValues {
   /** Returns the value of a layer file entry, after verifying and decompressing its block. */
   valueAt(keys: KeyBlock, entry: number): Buffer;
+  /** Returns the decoded block that has that value, at `keys.valueOffsets[entry]`. */
+  blockOf(keys: KeyBlock, entry: number): Buffer;
   /** Returns an ID for a value block that is unique across all layers that this thread has opened. */
   blockId(number: number): number;
   /** Returns a value block's raw, unverified bytes. They are valid until the next read of any layer. */

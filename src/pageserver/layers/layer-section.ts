@@ -91,6 +91,12 @@ export class LayerSection implements StoredValues {
     return this.#value(keys, entry, this.#valueBlock(keys, entry));
   }
 
+  blockOf(keys: KeyBlock, entry: number): Buffer {
+    const values = this.#valueBlock(keys, entry);
+    this.#check(keys, entry, values);
+    return values;
+  }
+
   blockId(number: number): number {
     return this.#cacheKeyStart + number;
   }
@@ -179,6 +185,12 @@ export class LayerSection implements StoredValues {
   }
 
   #value(block: KeyBlock, entry: number, values: Buffer): Buffer {
+    this.#check(block, entry, values);
+    const start = block.valueOffsets[entry]!;
+    return values.subarray(start, start + block.valueLengths[entry]!);
+  }
+
+  #check(block: KeyBlock, entry: number, values: Buffer): void {
     const start = block.valueOffsets[entry]!;
     const end = start + block.valueLengths[entry]!;
     if (end > values.length || block.kinds[entry] !== values[start]) {
@@ -186,7 +198,6 @@ export class LayerSection implements StoredValues {
       const reason = `no value of kind ${block.kinds[entry]} at [${start}, ${end})`;
       throw new LayerCorruptError(this.#source.path, offset, reason);
     }
-    return values.subarray(start, end);
   }
 
   /** Returns the decoded block of the layer file that contains the entry's value. */

@@ -110,7 +110,7 @@ function changedItems(before: Buffer, after: Buffer, isOpen: ((xid: number) => b
 }
 
 /** Returns the xid that deleted or updated the tuple, or 0 if there is none. A row lock does not count. */
-function deleterOf(page: Buffer, tuple: number): number {
+export function deleterOf(page: Buffer, tuple: number): number {
   const isNobody = (page.readUInt16LE(tuple + INFOMASK) & (XMAX_INVALID | XMAX_LOCK_ONLY)) !== 0;
   return isNobody ? 0 : page.readUInt32LE(tuple + XMAX);
 }

@@ -264,6 +264,12 @@ export function pathOf(timeline: Timeline, lsn: Lsn): { timeline: Timeline; lsn:
   return [{ timeline, lsn }, ...inherited];
 }
 
+/** Iterates over the keys in `range` that have a value with `fromLsn < LSN <= toLsn`. */
+export function changedKeys(timeline: Timeline, range: KeyRange, fromLsn: Lsn, toLsn: Lsn): ChangedKeys {
+  const budget = { keys: Infinity, keyBlocks: Infinity };
+  return new ChangedKeys(windowsOf(timeline, fromLsn, toLsn), range, new SliceClock(SLICE_MS), budget);
+}
+
 function windowsOf(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn): Window[] {
   const windows: Window[] = [];
   for (const { timeline: history, lsn } of pathOf(timeline, toLsn)) {
@@ -348,7 +354,7 @@ interface Source {
 }
 
 /** Iterates, in order and without duplicates, over the keys in a range that changed in any of the given LSN ranges. */
-class ChangedKeys {
+export class ChangedKeys {
   readonly #windows: readonly Window[];
   readonly #range: KeyRange;
   readonly #clock: SliceClock;

@@ -50,19 +50,41 @@ export function openSince(timeline: Timeline, lsn: Lsn): Lsn {
  * a transaction that was ended by a crash.
  */
 export function openTransactions(timeline: Timeline, lsn: Lsn): (xid: number) => boolean {
+  const statusOf = transactionStatuses(timeline, lsn);
+  return (xid) => {
+    const status = statusOf(xid);
+    return status !== TRANSACTION_COMMITTED && status !== TRANSACTION_ABORTED;
+  };
+}
+
+/** Returns a function that gives the status of an xid in clog at `lsn`. The invalid xid 0 counts as aborted. */
+export function transactionStatuses(timeline: Timeline, lsn: Lsn): (xid: number) => number {
   const owner = ownerOf(timeline, lsn);
   const pages = new Map<number, Buffer | undefined>();
   return (xid) => {
-    if (xid < FIRST_NORMAL_XID) return false;
+    if (xid < FIRST_NORMAL_XID) return xid === 0 ? TRANSACTION_ABORTED : TRANSACTION_COMMITTED;
     const page = Math.floor(xid / TRANSACTIONS_PER_CLOG_PAGE);
     if (!pages.has(page)) {
       const segment = Math.floor(page / PAGES_PER_SLRU_SEGMENT);
       pages.set(page, owner.getImage(slruPageKey(SLRU.clog, segment, page % PAGES_PER_SLRU_SEGMENT), lsn));
     }
     const at = xid % TRANSACTIONS_PER_CLOG_PAGE;
-    const status = ((pages.get(page)?.[at >> 2] ?? 0) >> ((at & 3) * 2)) & 3;
-    return status !== TRANSACTION_COMMITTED && status !== TRANSACTION_ABORTED;
+    return ((pages.get(page)?.[at >> 2] ?? 0) >> ((at & 3) * 2)) & 3;
   };
+}
+
+/**
+ * Returns an LSN, at most `lsn`, before the first write of `xid` and of all later transactions. If they have written
+ * before the retained history, returns its start.
+ */
+export function beforeWritesOf(timeline: Timeline, xid: number, lsn: Lsn): Lsn {
+  const owner = ownerOf(timeline, lsn);
+  const { startLsn } = owner.index;
+  const found = beforeWrites(owner, fullXid(xid, stateAt(owner, lsn).checkPoint.nextXid), startLsn, lsn);
+  if (found !== undefined) return found;
+  const isInherited = owner.ancestor !== undefined && owner.horizon === undefined && owner.branchLsn === startLsn;
+  if (isInherited) return beforeWritesOf(owner, xid, startLsn);
+  return Math.min(lsn, Math.max(startLsn, owner.horizon?.lsn ?? 0));
 }
 
 /**

@@ -280,6 +280,14 @@ export class HistoryReader {
     }
   }
 
+  /** Passes the values of a key with `floor < LSN <= lsn` to `collector`, newest first, until it ends the search. */
+  collectChanges(lineage: Lineage, key: Key, floor: Lsn, lsn: Lsn, collector: Collector): void {
+    this.#blocks.recycle(true);
+    for (const { history, endLsn } of lineage) {
+      if (endLsn <= floor || collect(history, key, Math.min(lsn, endLsn), floor, collector)) return;
+    }
+  }
+
   /**
    * Returns true if a read of `count` pages counts as part of a scan: it is a large read, and the fork is larger than a
    * quarter of the block cache. As in Postgres' buffer manager, such a scan bypasses the main cache.

@@ -5,7 +5,7 @@
 
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { PgVersion } from '../../postgres/version.ts';
-import { decodeWalRecordAt } from '../../postgres/wal/record.ts';
+import { decodeWalRecordAt, type WalRecord } from '../../postgres/wal/record.ts';
 import { applyDerived } from '../redo/derived.ts';
 import { applyRecord } from '../redo/redo.ts';
 import { decodeValue, RECORD_HEADER_BYTES, VALUE_KIND } from '../value.ts';
@@ -26,17 +26,20 @@ interface Memory {
 export function replayValue(page: Buffer, value: Buffer, lsn: Lsn, pgVersion: PgVersion): void {
   const kind = value[0];
   if (kind === VALUE_KIND.record || kind === VALUE_KIND.initRecord) {
-    // Decode as `decodeValue` does, but without allocating views, because a page may have hundreds of records.
-    const length = value.length - RECORD_HEADER_BYTES;
-    const { bytes, view } = memoryOf(value);
-    const startLsn = length < 0 ? 0 : value.readUIntLE(2, 6);
-    const record = decodeWalRecordAt(bytes, view, value.byteOffset + RECORD_HEADER_BYTES, length, startLsn, lsn);
-    applyRecord(page, record, value[1]!, pgVersion);
+    applyRecord(page, recordOf(value, lsn), value[1]!, pgVersion);
     return;
   }
   const change = decodeValue(value);
   if (change.kind !== 'derived') throw new Error(`cannot replay a value of kind ${change.kind}`);
   applyDerived(page, change.subtype, change.payload);
+}
+
+/** Decodes a stored record without allocating views, because a page may have hundreds of records. */
+export function recordOf(value: Buffer, lsn: Lsn): WalRecord {
+  const length = value.length - RECORD_HEADER_BYTES;
+  const { bytes, view } = memoryOf(value);
+  const startLsn = length < 0 ? 0 : value.readUIntLE(2, 6);
+  return decodeWalRecordAt(bytes, view, value.byteOffset + RECORD_HEADER_BYTES, length, startLsn, lsn);
 }
 
 /**

@@ -30,6 +30,7 @@ import type { WalIndexChunk } from './wal-index.ts';
 import { chunkAt } from './wal-search.ts';
 import { type Key, type KeyRange, relationBlockKey, type RelationFork, slruPageKey } from '../key.ts';
 import { replaceFile } from '../../base/disk/durable-file.ts';
+import type { Collector } from '../layers/chain.ts';
 import { LayerFile } from '../layers/layer-file.ts';
 import type { LayerCache } from '../layers/layer-file.ts';
 import { layerFileName, layerPath } from '../layers/layer-format.ts';
@@ -470,6 +471,12 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   collectPages(fork: RelationFork, firstBlk: number, count: number, lsn: Lsn, collector: PageCollector): void {
     this.assertReadable(lsn);
     this.#options.reader.collectPages(this.lineage, fork, firstBlk, count, lsn, this.versions, collector);
+  }
+
+  /** Passes the stored values of a key with `floor < LSN <= lsn` to `collector`, newest first. */
+  collectChanges(key: Key, floor: Lsn, lsn: Lsn, collector: Collector): void {
+    this.assertReadable(lsn);
+    this.#options.reader.collectChanges(this.lineage, key, floor, lsn, collector);
   }
 
   /** Starts to load the layer blocks that `readPages` will need for these pages. */

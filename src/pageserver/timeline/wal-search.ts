@@ -139,6 +139,21 @@ export function chunkAt(timeline: IndexedTimeline, lsn: Lsn): WalIndexChunk | un
   return chunk && chunkUpTo(chunk, lsn);
 }
 
+/**
+ * Returns the chunk with the last record that ends at or before `lsn`, from the timeline that has that record. If a
+ * chunk is known to start at `lsn`, it need not be decoded.
+ */
+export function lastOwnChunk(timeline: IndexedTimeline, lsn: Lsn, isChunkStart = false): WalIndexChunk | undefined {
+  const owner = ownerOf(timeline, lsn);
+  const chunk = lastChunkWithEndAtMost(
+    owner,
+    lsn,
+    walIndexBucket(lsn) - Number(isChunkStart && owner.reader === ownerOf(timeline, lsn + 1).reader),
+  );
+  const isOwn = chunk !== undefined && chunk.ends[countUpTo(chunk.ends, lsn) - 1]! > owner.startLsn;
+  return isOwn || owner.ancestor === undefined ? chunk : lastOwnChunk(owner.ancestor, owner.startLsn);
+}
+
 export function clockAt(timeline: IndexedTimeline, lsn: Lsn): ClockState {
   const chunk = lastChunkWithEndAtMost(ownerOf(timeline, lsn), lsn);
   if (chunk === undefined) return { latestUs: NO_TIME, setBackLsn: 0 };
@@ -175,8 +190,12 @@ function lastRecord(timeline: IndexedTimeline, lsn: Lsn): RecordPosition | undef
 }
 
 /** Returns the last WAL index chunk that has a record that ends at or before `lsn`. */
-function lastChunkWithEndAtMost(timeline: IndexedTimeline, lsn: Lsn): WalIndexChunk | undefined {
-  for (let bucket = walIndexBucket(lsn); ; bucket--) {
+function lastChunkWithEndAtMost(
+  timeline: IndexedTimeline,
+  lsn: Lsn,
+  lastBucket = walIndexBucket(lsn),
+): WalIndexChunk | undefined {
+  for (let bucket = lastBucket; ; bucket--) {
     const found = chunkAtOrBefore(timeline, bucket);
     if (found === undefined || found.chunk.ends[0]! <= lsn) return found?.chunk;
     bucket = found.bucket;

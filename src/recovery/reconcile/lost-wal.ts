@@ -30,6 +30,7 @@ function forgetMerges({ metadata, warn }: ReconcileContext, row: BranchRow, endL
       .where('into_timeline_id', '=', id)
       .where((eb) => eb('after_lsn', '>', endLsn).or('before_lsn', '>', endLsn)),
   );
+  metadata.run(db.deleteFrom('merge_commits').where('timeline_id', '=', id).where('lsn', '>', endLsn));
   const undone = db.updateTable('merges').where('into_timeline_id', '=', id).where('undone_lsn', '>', endLsn);
   if (lostCount + metadata.run(undone.set({ undone_at: null, undone_lsn: null })) > 0) {
     warn(`${describe(metadata, row)} has lost its last merge or undo: repeat it`);

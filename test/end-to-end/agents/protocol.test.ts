@@ -73,7 +73,14 @@ for (const transport of ['stdio', 'http'] as const) {
       assert.ok(tools.every(({ annotations }) => typeof annotations?.readOnlyHint === 'boolean'));
       assert.deepEqual(
         tools.flatMap(({ name, annotations }) => (annotations!.destructiveHint ? name : [])),
-        ['delete_branch', 'reset_from_parent', 'rollback_to_checkpoint', 'run_sql', 'run_sql_transaction'],
+        [
+          'delete_branch',
+          'reset_from_parent',
+          'rollback_to_checkpoint',
+          'run_sql',
+          'run_sql_transaction',
+          'revert_commit',
+        ],
       );
       const cancel = new AbortController();
       const sleeping = agent.try('run_sql', SLEEP, cancel.signal);

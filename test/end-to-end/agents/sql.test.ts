@@ -59,6 +59,7 @@ test('SQL sent through MCP cannot change a branch that the key does not own, or 
     delete_branch: { branchId: 'staging' },
     reset_from_parent: { branchIdOrName: 'staging' },
     rollback_to_checkpoint: { branchId: 'staging', checkpoint: new Date().toISOString() },
+    revert_commit: { branchId: 'staging', commitId: '000000-1' },
     get_connection_string: {},
   })) {
     assert.match((await agent.try(name, input)).message, /create_branch/, name);

@@ -11,6 +11,7 @@ import { provideClient } from '../client/laptop.ts';
 import { executable } from '../../harness/cli.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { REPOSITORY, shellBlocks } from '../../harness/shell-blocks.ts';
+import { lastCommitOf } from '../merge/mistakes.ts';
 
 const directory = mkdtempSync(join(tmpdir(), 'strata-recipes-'));
 let platform: TestPlatform;
@@ -51,11 +52,12 @@ test('following the guide restores one dropped table, and keeps other later chan
     UNION ALL SELECT relacl::text FROM pg_class WHERE relname = 'orders'
     UNION ALL SELECT orders::text FROM orders ORDER BY 1`;
   const original = await platform.psql(describe);
-  const lsn = await platform.psql('SELECT pg_current_wal_flush_lsn()');
-  await platform.psql('DROP TABLE orders CASCADE; INSERT INTO customers VALUES (2)');
+  await platform.psql('DROP TABLE orders CASCADE');
+  await platform.psql('INSERT INTO customers VALUES (2)');
+  const id = await lastCommitOf(platform, 'orders');
 
   const recipe = shellBlocks('docs/guides/point-in-time-restore.md', 'Restore one dropped table').join('\n');
-  await run(recipe.replaceAll('yesterday 14:00', lsn), { STRATA_DATA_DIR: platform.dataDir });
+  await run(recipe.replaceAll('3f9a1c-16b3748', id), { STRATA_DATA_DIR: platform.dataDir });
   assert.equal(await platform.psql(describe), original);
   assert.equal(await platform.psql('INSERT INTO orders (customer) VALUES (2) RETURNING id > 2'), 't');
 });

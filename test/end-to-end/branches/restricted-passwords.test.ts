@@ -46,7 +46,7 @@ void describe('the passwords of a restricted branch', () => {
     const output = await shop.restrict();
     assert.match(output, /already hold rows of main, and are not restricted: old, grandchild\n/);
     assert.match(output, /get new passwords.*: old, grandchild, empty\n/);
-    assert.match(output, /strata reset-password main/);
+    assert.match(output, /strata roles reset-password ROLE --branch main/);
     assert.match(await shop.cli('branches', 'list'), /main \(default, restricted\)/);
     await shop.assertRejected(replica);
     for (const { id } of [old, grandchild, empty]) await shop.assertSeparate(await shop.urlOf(id));

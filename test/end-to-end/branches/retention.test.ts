@@ -140,6 +140,7 @@ describe('history is deleted after the retention period, unless it is still in u
         error.message.includes(main.oldest_lsn) &&
         /of branch main at \S+ is no longer kept: oldest .*state of 20\d\d-/.test(error.message),
     );
+    assert.doesNotMatch((await platform.cli(['history'])).stdout, /create table public\.t\b/);
     // The retention period no longer covers the LSN at which the running compute started. The compute must still be
     // able to fetch uncached pages at that LSN.
     assert.equal(await platform.psql('SELECT count(*), sum(hashtext(pad)) FROM t'), expected);

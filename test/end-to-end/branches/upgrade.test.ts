@@ -188,6 +188,10 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: 
       assert.equal((await branch({ parent_timestamp: new Date().toISOString() })).pg_version, to);
     });
 
+    test('the history lists no commit as undone by the upgrade', async () => {
+      assert.doesNotMatch((await project.cli('history main --limit 1000')).stdout, /undone/);
+    });
+
     test('a merge or diff is rejected only if a major upgrade separates the two branches', async () => {
       const { sql, call, main, branch } = project;
       const merge = (id: string, options = {}) =>
@@ -215,7 +219,7 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: 
       const { cli, sql, call, uri } = project;
       const newer =
         to >= 18 ? 'log_lock_failures' : to === 17 ? 'enable_group_by_reordering' : 'enable_presorted_aggregate';
-      await cli(`endpoints set main ${newer}=on`);
+      await cli(`endpoints update main ${newer}=on`);
       await sql('INSERT INTO commits VALUES (0)');
       const upgraded = `${uri}?options=neon_timestamp:${new Date(Date.now() + 1).toISOString()}`;
       const { stdout } = await cli('branches restore main old --preserve-under-name new');

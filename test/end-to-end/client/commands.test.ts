@@ -29,8 +29,9 @@ test('every command either exists, or says where to run it', async () => {
   const help = await laptop.run('strata --help');
   const elsewhere = [...help.matchAll(/^ {2}(\S+) +only on the platform's host$/gm)].map(([, name]) => name);
   assert.deepEqual(elsewhere, SERVER_COMMANDS);
-  for (const command of (await inertProgram()).commands) {
-    if (command.name() !== 'complete') assert.match(help, new RegExp(`^  ${command.name()}\\b`, 'm'));
+  const program = await inertProgram();
+  for (const command of program.createHelp().visibleCommands(program)) {
+    assert.match(help, new RegExp(`^  ${command.name()}\\b`, 'm'));
   }
   for (const words of ['start --pg-port 1', 'cluster init --help', 'extensions install vector', 'builds install']) {
     const stderr = await laptop.fails(2, `strata ${words}`);

@@ -165,6 +165,18 @@ void describe('the administration and data tools work on a cluster', { skip: noM
     assert.equal(await cluster.sql(main, COUNT), '5000');
   });
 
+  test('a mistake is found in the history and reverted', async () => {
+    await cluster.sql(main, 'DELETE FROM items WHERE n > 4000');
+    await cluster.sql(main, 'DELETE FROM items WHERE n = 1');
+    const found = await inShop('history', 'bisect', '--sql', 'SELECT count(*) < 5000 FROM items');
+    const [id] = /[0-9a-f]{6}-[0-9a-f]+/.exec(found)!;
+    assert.match(await inShop('history', '--table', 'items'), new RegExp(`${id} .* -1,?000`));
+    assert.match(await inShop('history', 'row', 'items', '5000'), new RegExp(`${id} .* delete`));
+    await inShop('revert', id);
+    assert.equal(await cluster.sql(main, COUNT), '4999');
+    await cluster.sql(main, 'INSERT INTO items VALUES (1)');
+  });
+
   test('a vanilla Postgres subscribes to a branch', async () => {
     await cluster.sql(main, 'CREATE PUBLICATION items FOR TABLE items');
     await using vanilla = new VanillaPostgres(17);

@@ -4,7 +4,7 @@ import { test } from 'node:test';
 import { noChromium } from '../../clients/programs.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../harness/platform.ts';
-import { assertReadable, launchBrowser, openPage } from '../platform/console-browser.ts';
+import { assertReadable, launchBrowser, openPage, visitPage } from '../platform/console-browser.ts';
 import { onOneMachine, PhysicalFollow } from './physical-follow.ts';
 
 test(
@@ -36,6 +36,11 @@ test(
     await page.getByText('max_slot_wal_keep_size is unlimited').waitFor();
     assert.deepEqual(await source.replicationObjects(), []);
     await button('Follow').click();
+    await page
+      .getByRole('region', { name: 'Health' })
+      .getByText(/^prod: Following, .* behind/)
+      .waitFor();
+    await visitPage(page, 'Branches');
 
     const status = page.getByRole('region', { name: 'Following' });
     await status.filter({ hasText: /Lag\d+ ms.*Retained WAL.*public\.log/ }).waitFor();
@@ -54,13 +59,14 @@ test(
     await follow.catchUp(source);
     await page.getByRole('link', { name: 'Strata' }).click();
     await page.getByRole('link', { name: 'moved' }).click();
+    await visitPage(page, 'Branches');
     const writer = await source.connect();
     await writer.query('BEGIN; INSERT INTO orders VALUES (1)');
     await button('Cut over…').click();
     await page.getByLabel('checksums of all tables').uncheck();
     await page.getByLabel('Present passwords').fill('app=present');
     await button('Cut over').click();
-    await page.getByText('stop the application now').waitFor();
+    await page.getByRole('dialog').getByText('stop the application now').waitFor();
     await assertReadable(page, 'Cutover');
     await writer.query('COMMIT');
     await page.getByRole('dialog').waitFor({ state: 'detached' });

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { noChromium } from '../../clients/programs.ts';
-import { assertReadable, launchBrowser, openPage } from '../platform/console-browser.ts';
+import { assertReadable, launchBrowser, openPage, visitPage } from '../platform/console-browser.ts';
 import { MARKER, MaskedShop } from './masked-shop.ts';
 
 test(
@@ -15,7 +15,8 @@ test(
     const problems: string[] = [];
     const page = await openPage(browser, problems);
     await page.goto(await shop.cli('console'));
-    await page.getByRole('main').getByText('safe', { exact: true }).click();
+    await visitPage(page, 'Branches');
+    await page.getByRole('button', { name: 'safe', exact: true }).click();
     await page.getByRole('link', { name: 'Rules and samples' }).click();
     const orders = page.getByRole('region', { name: 'stratadb: public.orders' });
     await orders

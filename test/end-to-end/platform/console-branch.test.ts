@@ -4,8 +4,17 @@ import { after, afterEach, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import { noChromium } from '../../clients/programs.ts';
-import { TestPlatform } from '../../harness/platform.ts';
-import { assertReadable, launchBrowser, openPage, runInEditor, saveScreenshot, typeSql } from './console-browser.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+import {
+  assertReadable,
+  branchSelector,
+  launchBrowser,
+  openPage,
+  runInEditor,
+  saveScreenshot,
+  typeSql,
+  visitPage,
+} from './console-browser.ts';
 
 describe('the console never changes branch by itself', { skip: noChromium }, () => {
   let platform: TestPlatform;
@@ -38,13 +47,14 @@ describe('the console never changes branch by itself', { skip: noChromium }, () 
   }
 
   const button = (name: string) => page.getByRole('button', { name, exact: true });
-  const goTo = (name: string) => page.getByRole('navigation').getByText(name).click();
+  const goTo = (name: string) => visitPage(page, name);
   const choose = (name: string, label: string) => page.getByRole('combobox', { name }).selectOption({ label });
   const urlOf = (path: string) => `${page.url().split('#')[0]}#/${main.project_id}/${path}`;
   const hasDraft = (text: string, tab = page) => tab.getByRole('textbox').filter({ hasText: text }).waitFor();
 
   async function assertOn({ id, name }: Branch, tab = page): Promise<void> {
-    await tab.getByRole('banner').getByText(name, { exact: true }).waitFor();
+    const selected = () => branchSelector(tab).locator('option:checked').textContent();
+    await waitUntil(async () => (await selected()) === name, `the header shows branch ${name}`);
     assert(tab.url().includes(id), tab.url());
   }
 
@@ -70,6 +80,35 @@ describe('the console never changes branch by itself', { skip: noChromium }, () 
     await page.getByRole('link', { name: 'Strata' }).click();
     await page.getByRole('link', { name: 'first' }).click();
     await assertOn(dev);
+  });
+
+  test('links of earlier releases open the same pages, and the sidebar marks them', async () => {
+    const marked = page.getByRole('navigation').locator('[aria-current=page]');
+    for (const [path, heading, title] of [
+      [`platform?branch=${dev.id}`, 'Platform health', 'Health'],
+      [`merges/${main.id}`, 'Merges', 'Merges'],
+      [`merge/${dev.id}/${main.id}`, 'Merge dev into main', 'Merges'],
+      [`compare/${dev.id}/${main.id}`, 'Compare dev with main', 'Compare'],
+      ['settings', 'Settings for first', 'Settings'],
+      [`branches/${dev.id}`, 'Branches of first', 'Branches'],
+    ] as const) {
+      await page.goto(urlOf(path));
+      await page.getByRole('heading', { level: 1, name: heading }).waitFor();
+      assert.deepEqual(await marked.allTextContents(), [title]);
+      await assertOn(dev);
+    }
+  });
+
+  test('in a narrow window, a button opens the sidebar, and a link closes it', async () => {
+    const size = page.viewportSize()!;
+    await page.setViewportSize({ ...size, width: 390 });
+    await page.getByRole('navigation').waitFor({ state: 'hidden' });
+    await button('Menu').press('Enter');
+    await saveScreenshot(page, 'Menu');
+    await page.getByRole('group', { name: 'Branch' }).getByRole('link', { name: 'Databases' }).press('Enter');
+    await page.getByRole('navigation').waitFor({ state: 'hidden' });
+    await page.locator('main:focus').getByRole('heading', { name: 'Databases and roles' }).waitFor();
+    await page.setViewportSize(size);
   });
 
   test('a draft stays with its branch, and the history names the branch of a query', async () => {

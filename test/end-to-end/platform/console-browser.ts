@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
 import axe from 'axe-core';
-import { type Browser, chromium, type Page } from 'playwright-core';
+import { type Browser, chromium, type Locator, type Page } from 'playwright-core';
 
 /** Flags that keep Chromium from connecting to anything but the platform. */
 const BROWSER_ARGS = ['--disable-background-networking', '--disable-component-update', '--disable-sync'];
@@ -21,6 +21,15 @@ export async function openPage(browser: Browser, problems: string[]): Promise<Pa
   page.setDefaultTimeout(60_000);
   page.on('pageerror', (error) => problems.push(error.message));
   return page;
+}
+
+/** Follows a link of the sidebar. */
+export function visitPage(page: Page, name: string): Promise<void> {
+  return page.getByRole('navigation').getByRole('link', { name, exact: true }).click();
+}
+
+export function branchSelector(page: Page): Locator {
+  return page.getByRole('banner').getByRole('combobox', { name: 'Branch' });
 }
 
 /** Replaces the text of the SQL editor. */
@@ -55,9 +64,11 @@ export async function assertReadable(page: Page, name: string): Promise<void> {
       [],
     );
   }
-  await page.emulateMedia({ colorScheme: 'light' });
   await page.setViewportSize(NARROW);
-  await saveScreenshot(page, `${name} narrow`);
+  for (const colorScheme of ['dark', 'light'] as const) {
+    await page.emulateMedia({ colorScheme });
+    await saveScreenshot(page, `${name} narrow ${colorScheme}`);
+  }
   const overhangPx = await page.evaluate<number>(
     `Math.max(document.documentElement.scrollWidth, document.querySelector('main').scrollWidth) - innerWidth`,
   );

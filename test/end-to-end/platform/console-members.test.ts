@@ -10,7 +10,7 @@ import type { Browser, Page } from 'playwright-core';
 import { noChromium } from '../../clients/programs.ts';
 import { executable } from '../../harness/cli.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
-import { assertReadable, launchBrowser, openPage } from './console-browser.ts';
+import { assertReadable, launchBrowser, openPage, visitPage } from './console-browser.ts';
 
 /** An address of this machine that is not loopback, if it has one, so that the CLI is a remote client. */
 const HOST =
@@ -66,7 +66,7 @@ describe('a team signs in with invitations, and a removed user loses access', { 
   test('a maintainer invites a developer on the Members page', async () => {
     await maria.goto(local((await cli('maria', ['console'])).stdout));
     await maria.getByRole('banner').getByText('maria').waitFor();
-    await maria.getByRole('navigation').getByText('Members').click();
+    await visitPage(maria, 'Members');
     await maria.getByRole('button', { name: 'Invite' }).click();
     await maria.getByLabel('Name').fill('devi');
     await maria.getByRole('button', { name: 'Create link' }).click();
@@ -78,7 +78,7 @@ describe('a team signs in with invitations, and a removed user loses access', { 
     await devi.getByText('You are invited as devi').waitFor();
     await assertReadable(devi, 'Invitation');
     await devi.getByRole('button', { name: 'Accept invitation' }).click();
-    await devi.getByRole('heading', { name: 'Branches of first' }).waitFor();
+    await devi.getByRole('heading', { name: 'Overview of first' }).waitFor();
   });
 
   test('the browser approves a login, and the CLI then works as that user', async () => {
@@ -99,7 +99,7 @@ describe('a team signs in with invitations, and a removed user loses access', { 
   });
 
   test('removing a member ends their console and CLI sessions, and their passwords can be rotated', async (context) => {
-    await devi.getByRole('heading', { name: 'Branches of first' }).waitFor();
+    await devi.getByRole('heading', { name: 'Overview of first' }).waitFor();
     await maria.getByRole('button', { name: 'Remove devi' }).click();
     const startMs = performance.now();
     await maria.getByRole('dialog').getByRole('button', { name: 'Remove' }).click();

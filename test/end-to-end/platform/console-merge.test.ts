@@ -5,7 +5,7 @@ import type { Browser, Locator, Page } from 'playwright-core';
 import { noChromium } from '../../clients/programs.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { MergedBranches } from '../merge/merged-branches.ts';
-import { assertReadable, launchBrowser, openPage, saveScreenshot } from './console-browser.ts';
+import { assertReadable, launchBrowser, openPage, saveScreenshot, visitPage } from './console-browser.ts';
 
 const MARKUP = '<img src=x onerror=alert(1)>';
 
@@ -31,7 +31,7 @@ describe('the console previews, applies and undoes merges', { skip: noChromium }
   const button = (name: string, within: Page | Locator = page) => within.getByRole('button', { name, exact: true });
   const region = (name: string) => page.getByRole('region', { name });
   const conflict = (name: string) => page.getByRole('group', { name, exact: true });
-  const goTo = (name: string) => page.getByRole('navigation').getByText(name).click();
+  const goTo = (name: string) => visitPage(page, name);
   const status = (text: string) => page.getByRole('status').filter({ hasText: text }).waitFor();
   const heading = (name: string) => page.getByRole('heading', { name }).waitFor();
 

@@ -4,7 +4,7 @@ import { after, afterEach, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
 import { noChromium } from '../../clients/programs.ts';
 import { Requests } from '../merge/requests.ts';
-import { assertReadable, launchBrowser, openPage, saveScreenshot } from './console-browser.ts';
+import { assertReadable, launchBrowser, openPage, saveScreenshot, visitPage } from './console-browser.ts';
 
 describe('the console requests and approves merges', { skip: noChromium }, () => {
   let requests: Requests;
@@ -32,7 +32,7 @@ describe('the console requests and approves merges', { skip: noChromium }, () =>
   const run = (branch: string, sql: string) => requests.branches.run(branch, sql);
 
   async function open(page: Page, title: string): Promise<void> {
-    await page.getByRole('navigation').getByText('Requests').click();
+    await visitPage(page, 'Requests');
     await page.getByRole('link', { name: title }).click();
   }
 
@@ -90,7 +90,7 @@ describe('the console requests and approves merges', { skip: noChromium }, () =>
     await maintainer.getByLabel('Reason').fill('Reports still use it');
     await button(maintainer, 'Reject').click();
     await requester.getByText('Reports still use it').waitFor();
-    await requester.getByRole('navigation').getByText('Requests').click();
+    await visitPage(requester, 'Requests');
     await requester.getByLabel('Status').selectOption('all');
     await requester.getByRole('link', { name: 'Add cities' }).waitFor();
     await assertReadable(requester, 'Requests');

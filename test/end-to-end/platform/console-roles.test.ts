@@ -5,11 +5,20 @@ import type { Browser, Page } from 'playwright-core';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import { noChromium } from '../../clients/programs.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
-import { assertReadable, launchBrowser, openPage, runInEditor, saveScreenshot } from './console-browser.ts';
+import {
+  assertReadable,
+  branchSelector,
+  launchBrowser,
+  openPage,
+  runInEditor,
+  saveScreenshot,
+  visitPage,
+} from './console-browser.ts';
 
 const EVERY_PAGE = [
   ...['branches', 'merges', 'sql', 'tables', 'databases', 'activity', 'monitoring', 'operations', 'audit', 'keys'],
   ...['platform', 'members', 'settings', 'compare', 'shards', 'requests'],
+  ...['overview', 'masking', 'rules', 'snapshots', 'backups', 'projects'],
 ];
 
 describe('the console offers each role only what the role allows', { skip: noChromium }, () => {
@@ -49,6 +58,7 @@ describe('the console offers each role only what the role allows', { skip: noChr
     });
     await page.goto(origin);
     await page.getByRole('heading', { level: 1 }).waitFor();
+    if (role !== undefined) await visitPage(page, 'Branches');
     return page;
   }
 
@@ -77,13 +87,17 @@ describe('the console offers each role only what the role allows', { skip: noChr
     await button(maintainer, 'Unrestrict…').waitFor();
     await maintainer.getByRole('note').waitFor({ state: 'detached' });
     await developer.getByText('Restricted to maintainers').waitFor();
-    assert(!(await pagesOf(maintainer)).includes('Platform'));
+    assert(!(await pagesOf(maintainer)).includes('Health'));
   });
 
   test('a developer gets a schema-only branch of a restricted one, and can use only that branch', async () => {
     for (const name of EVERY_PAGE) await visit(developer, `/${project}/${name}`);
     await visit(developer, `/${project}/sql`);
     await developer.getByRole('link', { name: 'Create a branch' }).click();
+    await developer.getByRole('heading', { name: 'Your branches' }).waitFor();
+    await visit(developer, `/${project}/settings`);
+    await developer.getByText('changing the settings of a project requires the role maintainer').waitFor();
+    await visitPage(developer, 'Branches');
     await button(developer, 'New branch').waitFor();
     assert.deepEqual(await actionsOn(developer, 'main'), ['New branch', 'Compare']);
     await button(developer, 'New branch').click();
@@ -94,7 +108,7 @@ describe('the console offers each role only what the role allows', { skip: noChr
     await button(developer, 'Show password').waitFor();
     const actions = await actionsOn(developer, 'feature');
     assert.deepEqual(
-      ['Run SQL', 'Delete…', 'Protect', 'Restrict…', 'Set as default', 'Import…'].filter((each) =>
+      ['Run SQL', 'Delete…', 'Protect…', 'Restrict…', 'Set as default…', 'Import…'].filter((each) =>
         actions.includes(each),
       ),
       ['Run SQL', 'Delete…'],
@@ -106,10 +120,10 @@ describe('the console offers each role only what the role allows', { skip: noChr
     }
     await visit(developer, `/${project}/tables/${main}`);
     await developer.getByText('only to your own branches, and not to main').waitFor();
-    await developer.getByLabel('Branch').selectOption('feature');
+    await branchSelector(developer).selectOption('feature');
     await visit(developer, `/${project}/tables`);
     await developer.getByRole('button', { name: 'orders' }).waitFor();
-    assert.deepEqual(await developer.getByLabel('Branch').getByRole('option').allTextContents(), ['feature']);
+    assert.deepEqual(await branchSelector(developer).getByRole('option').allTextContents(), ['feature']);
   });
 
   test('a copy of a branch that the console restricted is restricted too, unless the maintainer opens it', async () => {
@@ -175,7 +189,7 @@ describe('the console offers each role only what the role allows', { skip: noChr
     assert.deepEqual(await actionsOn(viewer, 'main'), []);
     const offered = await pagesOf(viewer);
     const lacking = (await pagesOf(maintainer)).filter((name) => !offered.includes(name));
-    assert.deepEqual(lacking, ['SQL', 'Tables', 'Activity', 'Audit', 'Members', 'Settings']);
+    assert.deepEqual(lacking, ['Members', 'Audit', 'Settings', 'SQL', 'Tables', 'History', 'Compare', 'Activity']);
     await saveScreenshot(viewer, 'Roles viewer');
     for (const name of [...EVERY_PAGE, `merge/${main}`]) await visit(viewer, `/${project}/${name}`);
     await visit(viewer, `/${project}/databases`);

@@ -5,7 +5,7 @@ import type { Browser, Page } from 'playwright-core';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import { noChromium } from '../../clients/programs.ts';
 import { Requests } from '../merge/requests.ts';
-import { assertReadable, launchBrowser, openPage, saveScreenshot } from './console-browser.ts';
+import { assertReadable, launchBrowser, openPage, saveScreenshot, visitPage } from './console-browser.ts';
 
 const SCHEMA = `CREATE TABLE people (id int PRIMARY KEY, name text); INSERT INTO people VALUES (1, 'Ann'), (2, 'Bob');
   CREATE TABLE schema_migrations (version varchar PRIMARY KEY)`;
@@ -38,7 +38,7 @@ describe('the console guards a restricted branch in strict mode', { skip: noChro
   });
 
   const button = (name: string, page = maintainer) => page.getByRole('button', { name, exact: true });
-  const goTo = (name: string) => maintainer.getByRole('navigation').getByText(name).click();
+  const goTo = (name: string) => visitPage(maintainer, name);
   const onMain = (sql: string) => requests.branches.run('main', sql);
 
   async function rehearse(outcome: 'passed' | 'failed'): Promise<void> {
@@ -166,7 +166,7 @@ describe('the console guards a restricted branch in strict mode', { skip: noChro
   });
 
   test('a schema-only branch is reset to the current schema', async () => {
-    await author.getByRole('navigation').getByText('Branches').click();
+    await visitPage(author, 'Branches');
     await button('Reset schema…', author).click();
     await button('Reset', author).click();
     await author.getByRole('dialog').waitFor({ state: 'detached' });

@@ -93,7 +93,7 @@ describe('single sign-on admits only the configured people, with a valid token',
     const ada = { email: 'ada@example.com', email_verified: true };
     provider.accounts.set('ada', { ...ada, groups: ['dba', 'eng'] });
     const page = await signIn('ada');
-    await page.getByRole('heading', { name: 'Branches of first' }).waitFor();
+    await page.getByRole('heading', { name: 'Overview of first' }).waitFor();
     assert.deepEqual(await roles(), ['ada@example.com admin developer']);
     provider.accounts.set('ada', { ...ada, groups: [] });
     await page.getByRole('button', { name: 'Sign out' }).click();

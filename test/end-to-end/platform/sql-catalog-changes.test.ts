@@ -110,7 +110,7 @@ describe('the platform follows changes that SQL makes to databases and roles', (
     await restart('passwords');
     assert.equal(await platform.psql('SELECT 1', own), '1');
     await assert.rejects(platform.psql('SELECT 1', old), /password authentication failed/);
-    const unknown = /password of role "stratadb_owner".*set with SQL.*strata reset-password/;
+    const unknown = /password of role "stratadb_owner".*set with SQL.*strata roles reset-password/;
     await assert.rejects(connectionString('passwords'), unknown);
     await assert.rejects(platform.cli(['psql', 'passwords', '--', '-c', 'SELECT 1']), unknown);
 

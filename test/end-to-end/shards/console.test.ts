@@ -4,7 +4,14 @@ import { after, afterEach, before, describe, test } from 'node:test';
 import type { Browser, Locator, Page } from 'playwright-core';
 import { noChromium } from '../../clients/programs.ts';
 import { TestPlatform } from '../../harness/platform.ts';
-import { assertReadable, launchBrowser, openPage, runInEditor, saveScreenshot } from '../platform/console-browser.ts';
+import {
+  assertReadable,
+  launchBrowser,
+  openPage,
+  runInEditor,
+  saveScreenshot,
+  visitPage,
+} from '../platform/console-browser.ts';
 
 describe('the console shows and manages the shards of a branch', { skip: noChromium }, () => {
   let platform: TestPlatform;
@@ -32,7 +39,7 @@ describe('the console shows and manages the shards of a branch', { skip: noChrom
 
   const button = (name: string, within: Page | Locator = page) => within.getByRole('button', { name, exact: true });
   const link = (name: string) => page.getByRole('main').getByRole('link', { name, exact: true });
-  const goTo = (name: string) => page.getByRole('navigation').getByText(name).click();
+  const goTo = (name: string) => visitPage(page, name);
   const shows = (role: 'status' | 'alert' | 'row', text: string | RegExp) =>
     page.getByRole(role).filter({ hasText: text }).first().waitFor();
 
@@ -43,6 +50,7 @@ describe('the console shows and manages the shards of a branch', { skip: noChrom
   }
 
   test("the console reports a split's pause, and shows each shard's buckets and load", async () => {
+    await goTo('Branches');
     await link('1 shard').click();
     await confirm('Split… s1', 'Split');
     await saveScreenshot(page, 'Shards progress');
@@ -90,7 +98,9 @@ describe('the console shows and manages the shards of a branch', { skip: noChrom
 
   test('a locked editor reads from all shards, and writes to none', async () => {
     await goTo('Branches');
-    await button('Protect').click();
+    await button('Protect…').click();
+    await page.getByRole('dialog').getByText('strata branches protect main').waitFor();
+    await page.getByRole('dialog').getByRole('button', { name: 'Protect' }).click();
     await goTo('SQL');
     await page.getByLabel('Allow reads over all shards').check();
     await button('Unlock…').waitFor();

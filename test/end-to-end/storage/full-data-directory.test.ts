@@ -154,6 +154,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
       assert.equal((await platform.api('POST', `${project}/branches`, {})).status, 507);
       assert.match((await platform.cli(['status'])).stdout, /^state +the disk is full[^]*^projects +1$/m);
       assert.match(JSON.stringify(await get('/doctor')), /the disk is full .* writes are rejected/);
+      assert.match(JSON.stringify(await get('/doctor/blockers')), /the disk is full .* writes are rejected/);
       await deletePermanently(written);
       fill();
       assert.equal(await platform.stop(), 0);

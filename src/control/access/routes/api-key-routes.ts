@@ -100,7 +100,7 @@ export function visibleKey(metadata: Metadata, access: Access, id: string): ApiK
 
 function keyIdOf(text: string): number {
   if (ID.test(text)) return Number(text);
-  throw new StrataError('bad-request', `invalid API key ID "${text}": list the keys with GET /api_keys`);
+  throw new StrataError('bad-request', `invalid API key ID "${text}": list the keys with "strata api-keys"`);
 }
 
 export function isVisibleKey(key: ApiKeyRow, access: Access): boolean {

@@ -1,4 +1,5 @@
 /** API routes for operations. */
+import { ACTIVITIES } from '../../../api/access/activities.ts';
 import { JobCancelled } from '../../../api/jobs/job.ts';
 import type { Operation } from '../../../api/v2/operations.ts';
 import { JOB_KINDS, traitsOf } from '../../../api/jobs/job-kinds.ts';
@@ -57,7 +58,7 @@ export function registerOperations(api: ApiScope): void {
   serve('POST /operations/:operation/cancel', ({ params, access }) => {
     const row = find(params.operation, access);
     if (!mayCancel(row, access)) {
-      const next = `that requires the right ${traitsOf(row).right ?? 'branch.manage'} on its branch; ask an admin`;
+      const next = `that counts as ${ACTIVITIES[traitsOf(row).right ?? 'branch.manage']}; ask a maintainer or an admin`;
       throw new StrataError('forbidden', `you may not cancel operation ${row.id}: ${next}`);
     }
     const obstacle = operations.cancelObstacle(row);

@@ -82,3 +82,8 @@ function notesOf({ notes, sequences = [] }: MergeOutcome): string[] {
     ...used.map(({ schema, name, lastValue }) => `${schema}.${name}: the sequence can advance to ${lastValue}`),
   ];
 }
+
+/** Returns the terms of a merge or revert that depend on who asks for it. */
+export function askerOf(access: Access): { readonly resolver: string; readonly mergedBy: string } {
+  return { resolver: resolverOf(access), mergedBy: access.asOwner.owner_name ?? access.key.name };
+}

@@ -4,7 +4,7 @@ import { conflictMessage, FastForwardPossible, mergeBranch } from '../branch-mer
 import { pastMerges } from '../past-merges.ts';
 import { withFormerNames } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
-import { mergeAnswer, resolverOf } from './merge-answer.ts';
+import { askerOf, mergeAnswer } from './merge-answer.ts';
 
 export function registerMerges({ serve, control }: ApiScope): void {
   serve('GET /projects/:project/merges', ({ params, query, access }) => {
@@ -21,7 +21,7 @@ export function registerMerges({ serve, control }: ApiScope): void {
     const { branches } = control;
     if (body.merge.open === true) branches.restrictedRows.keepOpen(access, branches.get(params.project, params.branch));
     const options = withFormerNames(body.merge, 'merge', { resolve: 'settle', cherry_pick: 'pick' });
-    const terms = { ...options, resolver: resolverOf(access) };
+    const terms = { ...options, ...askerOf(access) };
     const merge = await mergeBranch(control, params.project, params.branch, terms).catch((error: unknown) => {
       if (error instanceof FastForwardPossible) return error;
       throw error;

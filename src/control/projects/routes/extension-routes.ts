@@ -60,7 +60,7 @@ export async function checkPreloadLibraries(
     throw new StrataError(
       'bad-request',
       `${forJobs} can be set only for one endpoint, which then runs the jobs: ` +
-        `use "strata endpoints set main ${forJobs}=${forJobs === JOBS_DATABASE ? 'DATABASE' : 'on'}"`,
+        `use "strata endpoints update main ${forJobs}=${forJobs === JOBS_DATABASE ? 'DATABASE' : 'on'}"`,
     );
   }
   const asked = (settings?.['preload_libraries'] as { readonly enabled_libraries?: unknown } | null | undefined)

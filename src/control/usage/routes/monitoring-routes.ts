@@ -31,7 +31,17 @@ export function registerMonitoring(
   serve('GET /projects/:project/endpoints/:endpoint/metrics', ({ params, query }) => {
     const { id } = control.endpoints.records.get(params.project, params.endpoint);
     const { period, fromMs } = windowOf(query);
-    return { ...shownPeriod(period), samples: history.ofEndpoint(id, period, fromMs).map(ofEndpoint) };
+    return { ...shownPeriod(period), samples: history.of(id, period, fromMs).map(ofEndpoint) };
+  });
+  serve('GET /projects/:project/branches/:branch/metrics', ({ params, query }) => {
+    const { id } = control.branches.get(params.project, params.branch);
+    const { period, fromMs } = windowOf(query);
+    const samples = history.of(id, period, fromMs).map((row) => ({
+      at: formatTimestampMs(row.start),
+      follow_lag_seconds: row.follow_lag_seconds,
+      retained_wal_bytes: row.retained_wal_bytes,
+    }));
+    return { ...shownPeriod(period), samples };
   });
   // Read the package version only once, because an upgrade replaces package.json before the platform restarts.
   const version = packageVersion();

@@ -57,6 +57,8 @@ export class Applier {
   #rehearsed: Set<number> | undefined;
   #unsent: (RowStatement & { table: Table })[] = [];
   #unsentBytes = 0;
+  /** True if the transaction that is being applied has changed a followed table. */
+  #hasWritten = false;
 
   constructor({ target, written, state, backlog, decoder }: ApplierParts) {
     [this.#session, this.#written, this.#state, this.#backlog, this.#decoder] = [
@@ -81,7 +83,7 @@ export class Applier {
    * rejects. Returns the position before which the target then lacks nothing.
    */
   async apply(until: Lsn, admits: (transaction: Begin) => boolean = () => true): Promise<Mark> {
-    [this.#unsent, this.#unsentBytes] = [[], 0];
+    [this.#unsent, this.#unsentBytes, this.#hasWritten] = [[], 0, false];
     for (const each of [this.#owners, this.#writers, this.#diverged]) each.clear();
     // Force index scans, because a cached plan made for an empty table would keep scanning it sequentially as it grows.
     await this.#session.run(['SET LOCAL enable_seqscan = off']);
@@ -91,6 +93,8 @@ export class Applier {
       const message = cursor.peek() ?? (await cursor.next());
       if (message.kind === 'position') {
         mark = message;
+        if (this.#hasWritten) this.#state.countCommit(message.lastCommit!.committedAtMs);
+        this.#hasWritten = false;
       } else if (message.kind === 'change') {
         if (transaction !== undefined) await this.#applyChange(message.bytes, transaction);
       } else if (message.minLsn >= until) {
@@ -147,6 +151,7 @@ export class Applier {
       const isOutdated = this.#state.get(relationKey(after.oid))!.copy!.outdatedAtMs !== undefined;
       if (isOutdated || this.#diverged.has(after) || table.includes(transaction)) continue;
       const change = await this.#decoder.read(bytes);
+      this.#hasWritten = this.#rehearsed === undefined;
       const refusal = await this.#write(table, change, this.#rehearsed ? undefined : this.changed);
       if (refusal !== undefined) this.#refuse(after, transaction, refusal);
     }

@@ -14,6 +14,7 @@ import type { Mark } from '../source/history.ts';
 import { precedes } from '../source/visibility.ts';
 import type { Blob } from '../target/scratch.ts';
 import { ChangeStream, type Message } from './change-stream.ts';
+import { isTruncation } from './decoding.ts';
 import type { SegmentSummary, Spool } from './spool.ts';
 
 export interface Cursor {
@@ -22,6 +23,20 @@ export interface Cursor {
   /** Waits for the next message, and returns it without taking it. */
   next(): Promise<Message>;
   take(): void;
+}
+
+export interface Batch {
+  /** A position that covers the transactions. */
+  readonly endLsn: Lsn;
+  readonly xids: readonly number[];
+  /** The positions before and after its large transactions, which get commits of their own in the branch. */
+  readonly cutLsns: readonly Lsn[];
+}
+
+interface Transaction {
+  readonly startLsn: Lsn;
+  readonly endLsn: Lsn;
+  changeCount: number;
 }
 
 interface Segment {
@@ -44,6 +59,9 @@ const CACHED_SEGMENTS_MAX = 3;
 const SPOOL_AFTER_MS = 2_000;
 const PATIENCE_MS = 1_000;
 const CHECK_INTERVAL_MS = 500;
+const LARGE_CHANGES_MIN = 100;
+/** Limits the additional commits of a batch, so that a source with only large transactions causes no lag. */
+const LARGE_COUNT_MAX = 8;
 
 export class Backlog {
   appliedLsn: Lsn;
@@ -137,17 +155,32 @@ export class Backlog {
     return { peek: () => messages?.[at], next, take: () => void at++ };
   }
 
-  /** Returns the transactions that have begun to arrive, up to a size limit, and a position that covers them. */
-  async nextBatch(): Promise<{ readonly endLsn: Lsn; readonly xids: readonly number[] }> {
+  /** Returns the transactions that have begun to arrive, up to a size limit. */
+  async nextBatch(): Promise<Batch> {
     const [cursor, { receivedLsn }, xids] = [this.cursor(), this.#stream!, [] as number[]];
     let [endLsn, sizeBytes] = [this.appliedLsn, 0];
-    for (; endLsn < receivedLsn && sizeBytes < UNSTORED_BYTES_MAX; cursor.take()) {
+    const large: Transaction[] = [];
+    let open: Transaction | undefined;
+    // Read enough of the last transaction to know whether it is large.
+    const isInDoubt = (): boolean => open !== undefined && open.changeCount < LARGE_CHANGES_MIN;
+    for (; (endLsn < receivedLsn && sizeBytes < UNSTORED_BYTES_MAX) || isInDoubt(); cursor.take()) {
       const message = cursor.peek() ?? (await cursor.next());
       sizeBytes += sizeOf(message);
-      if (message.kind !== 'change') endLsn = message.kind === 'begin' ? message.minLsn + 1 : message.lsn;
-      if (message.kind === 'begin') xids.push(message.xid);
+      if (message.kind === 'change') {
+        open!.changeCount += isTruncation(message.bytes) ? Infinity : 1;
+      } else if (message.kind === 'begin') {
+        open = { startLsn: endLsn, endLsn: (endLsn = message.minLsn + 1), changeCount: 0 };
+        xids.push(message.xid);
+      } else {
+        endLsn = message.lsn;
+        if (open !== undefined && !isInDoubt()) large.push({ ...open, endLsn });
+        open = undefined;
+      }
     }
-    return { endLsn, xids };
+    if (open !== undefined) large.push({ ...open, changeCount: Infinity });
+    const largest = large.sort((a, b) => b.changeCount - a.changeCount).slice(0, LARGE_COUNT_MAX);
+    const cuts = largest.flatMap((each) => [each.startLsn, each.endLsn]).sort((a, b) => a - b);
+    return { endLsn, xids, cutLsns: [...new Set(cuts)].filter((lsn) => lsn > this.appliedLsn && lsn < endLsn) };
   }
 
   /** Waits at least `minMs` unless much has arrived, and then until a transaction arrives or `maxMs` have passed. */

@@ -66,6 +66,10 @@ export function tablesPart(bytes: Buffer): Buffer {
   return bytes.subarray(TABLES_AT, nextColon(bytes, TABLES_AT));
 }
 
+export function isTruncation(bytes: Buffer): boolean {
+  return has(bytes, nextColon(bytes, TABLES_AT), ': TRUNCATE:');
+}
+
 /** Returns a change that only names the tables of the given one. */
 export function withoutRow(bytes: Buffer): Buffer {
   return Buffer.concat([bytes.subarray(0, nextColon(bytes, TABLES_AT)), Buffer.from(': OMITTED:')]);

@@ -83,13 +83,14 @@ export class Backfills {
    * Returns notes on new columns whose backfill missed the other side's rows. Call it after all changes are written.
    * `inserted` returns the rows that the merge inserted.
    */
-  async notes(inserted: () => readonly Cells[]): Promise<string[]> {
+  async notes(inserted: () => Iterable<Cells>): Promise<string[]> {
     for (const { at, initial = null, filledCount } of this.#ofSource) {
       if (filledCount === 0) continue;
       const unfilled = `SELECT FROM ${ownRows(this.#pair.beforeTable!)}
         OFFSET ${filledCount + this.#deletedCount} LIMIT 1`;
       if (await exists(this.#sides.base, unfilled)) continue;
-      const own = inserted().filter((row) => row[at] === initial).length;
+      let own = 0;
+      for (const row of inserted()) if (row[at] === initial) own++;
       const text = `SELECT FROM ${ownRows(this.#target)} WHERE ${this.#lineOf(at)} = $1 OFFSET ${own} LIMIT 1`;
       if (await exists(this.#sides.ours, text, [JSON.stringify([initial])])) this.#add(at, 'source', 'target');
     }

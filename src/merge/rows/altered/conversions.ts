@@ -14,7 +14,7 @@ import { NO_VALUE } from '../../core/added-column-values.ts';
 import type { MergeRole } from '../../core/user-privileges.ts';
 import type { TablePair } from '../../diff/table-pairs.ts';
 import { parseTypeChange, type TypeChange } from '../../schema/type-changes.ts';
-import { NO_CAST, type RetypedColumns } from '../retyped-columns.ts';
+import { NO_CAST, type RetypedColumns } from './retyped-columns.ts';
 
 type Conversion = 'text' | 'null' | 'empty';
 

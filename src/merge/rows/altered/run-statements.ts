@@ -10,7 +10,7 @@ import { FUNCTION_REFUSED, type MergeRole } from '../../core/user-privileges.ts'
 import { COMPARING } from '../../diff/compare-databases.ts';
 import { ownedIn } from '../../schema/merge-schema.ts';
 import { isTypeChange } from '../../schema/type-changes.ts';
-import { NO_CAST } from '../retyped-columns.ts';
+import { NO_CAST } from './retyped-columns.ts';
 
 export const WAITING = `SET LOCAL lock_timeout = '10s'`;
 /**

@@ -5,6 +5,7 @@ import { withScopes } from '../method-scopes.ts';
 import type { MethodContext, MethodsOptions } from './context.ts';
 import { backupMethods } from './backup-methods.ts';
 import { changeMethods } from './change-methods.ts';
+import { historyMethods } from './history-methods.ts';
 import { importMethods } from './import-methods.ts';
 import { lsnMethods } from './lsn-methods.ts';
 import { readMethods } from './read-methods.ts';
@@ -20,6 +21,7 @@ export function pageserverMethods(options: MethodsOptions): Record<string, RpcMe
     ...lsnMethods(context),
     ...readMethods(context),
     ...changeMethods(context),
+    ...historyMethods(context),
     ...upkeepMethods(context),
   });
 }

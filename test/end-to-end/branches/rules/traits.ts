@@ -25,7 +25,7 @@ const FILES = {
 /** The operations that are also run where they are allowed. The others change a trait, or need a prepared state. */
 const PERFORMED: readonly BranchOperation[] = [
   ...(['connect', 'write', 'change_catalog', 'reset_password', 'import_grants', 'create_child', 'snapshot'] as const),
-  ...(['disjoint_sequences', 'use_lsn', 'list_pages', 'rehearse', 'script_target'] as const),
+  ...(['disjoint_sequences', 'use_lsn', 'list_pages', 'read_history', 'rehearse', 'script_target'] as const),
   ...(testsAll ? (['compare', 'mask', 'merge_from', 'export'] as const) : []),
   'restore',
 ];
@@ -95,11 +95,11 @@ async function checkConsole({ platform, branch, otherId }: Subject): Promise<voi
   await open(`branches/${branch.id}`);
   const panel = page.getByRole('region', { name: `Branch ${branch.name}` });
   await panel.getByRole('button', { name: 'Rename…' }).waitFor();
-  const offered = await panel.locator('> .buttons > *').allInnerTexts();
+  const offered = await panel.locator('.branch-actions > *').allInnerTexts();
   for (const [name, operation] of Object.entries(BUTTONS)) {
     assert.equal(offered.includes(name), allows(branch, operation), name);
   }
-  assert.equal(offered.includes('Protect') || offered.includes('Unprotect'), allows(branch, 'protect'));
+  assert.equal(offered.includes('Protect…') || offered.includes('Unprotect…'), allows(branch, 'protect'));
 
   await open(`databases/${branch.id}`);
   await page.getByRole('region', { name: 'Roles' }).waitFor();

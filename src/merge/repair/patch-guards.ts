@@ -1,6 +1,7 @@
 /**
- * Guard SQL for a patch, the script that makes one branch's rows match another's (row-patch.ts). The guards prevent the
- * script from changing any rows besides those that it lists.
+ * Guard SQL for a patch, the script that makes one branch's rows match another's (control/diff/row-patch.ts). The
+ * guards prevent the script from changing any rows besides those that it lists. A repair script uses the constraint
+ * check too.
  *
  * The script already includes the effects that triggers, rules and foreign key actions had in the source branch. If its
  * tables have any of these, it sets `session_replication_role` to `replica`, as a merge does. Postgres then enforces
@@ -37,6 +38,21 @@ END`)
 }
 
 /**
+ * Returns SQL that stores the values which already violate each NOT VALID foreign key. If it runs before the first row
+ * change, `constraintsChecked()` checks those keys too, and accepts only these values.
+ */
+export function orphansNoted(tables: readonly string[]): string {
+  return block(`${declared(tables)} rule record; orphans text;
+BEGIN
+  FOR rule IN ${foreignKeys('NOT convalidated')}
+  LOOP
+    EXECUTE format('SELECT ARRAY(%s GROUP BY 1)::text', rule.breaking) INTO orphans;
+    PERFORM set_config(rule.setting, orphans, true);
+  END LOOP;
+END`);
+}
+
+/**
  * Returns the SQL that a patch script runs after its last row change, to check foreign keys and deferrable constraints.
  * The check locks the tables against writes until the script commits.
  */
@@ -45,11 +61,13 @@ export function constraintsChecked(tables: readonly string[]): string {
 BEGIN
   IF current_setting('session_replication_role') <> 'replica' THEN RETURN; END IF;
   SET LOCAL row_security = off;
-  FOR rule IN ${FOREIGN_KEYS}
+  FOR rule IN ${foreignKeys(`(convalidated OR current_setting(${ORPHANS_SETTING}, true) <> '')`)}
     UNION ALL ${DEFERRABLE}
   LOOP
     EXECUTE format('LOCK %s IN SHARE MODE', rule.locked);
-    EXECUTE format('SELECT EXISTS (%s)', rule.breaking) INTO is_broken;
+    EXECUTE format(CASE WHEN rule.setting IS NULL THEN 'SELECT EXISTS (%s)'
+      ELSE 'SELECT EXISTS (%s EXCEPT SELECT unnest(current_setting(%L)::text[]))' END,
+      rule.breaking, rule.setting) INTO is_broken;
     IF is_broken THEN
       RAISE integrity_constraint_violation USING MESSAGE = format('${VIOLATION}', rule.conname);
     END IF;
@@ -71,7 +89,8 @@ const isWritten = (oid: string): string => `COALESCE(pg_partition_root(${oid}), 
 const ownRowsOf = (oid: string): string =>
   `(SELECT CASE relkind WHEN 'p' THEN '' ELSE 'ONLY ' END || oid::regclass FROM pg_class WHERE oid = ${oid})`;
 
-const ORPHANS = 'SELECT FROM %s c WHERE (%s) AND NOT EXISTS (SELECT FROM %s p WHERE %s %s)';
+const ORPHANS_SETTING = `'strata_patch.orphans_' || k.oid`;
+const ORPHANS = 'SELECT ROW(%s)::text FROM %s c WHERE (%s) AND NOT EXISTS (SELECT FROM %s p WHERE %s %s)';
 const MATCH_CONNECTIVE = `CASE confmatchtype WHEN 'f' THEN ' OR ' ELSE ' AND ' END`;
 const KEY_OPERATOR = operatorNamed('conpfeqop[place]');
 const IS_PERIOD = `to_json(k) ->> 'conperiod' = 'true' AND place = cardinality(conkey)`;
@@ -82,17 +101,20 @@ const ARE_PAIRED =
  * SQL that generates a violation check for each foreign key of the written tables. For a temporal foreign key (PERIOD),
  * the check requires that the referenced rows' ranges together cover the referencing row's range.
  */
-const FOREIGN_KEYS = `SELECT conname, child || ', ' || parent AS locked,
-      format('${ORPHANS}', child, refers, parent, matches, covers) AS breaking
+const foreignKeys = (condition: string): string => `SELECT conname, child || ', ' || parent AS locked,
+      format('${ORPHANS}', cells, child, refers, parent, matches, covers) AS breaking,
+      CASE WHEN NOT convalidated THEN ${ORPHANS_SETTING} END AS setting
     FROM pg_constraint k, LATERAL (
       SELECT ${ownRowsOf('conrelid')} AS child,
         ${ownRowsOf('confrelid')} AS parent,
+        string_agg(format('c.%I', c.attname), ', ' ORDER BY place) AS cells,
         string_agg(format('c.%I IS NOT NULL', c.attname), ${MATCH_CONNECTIVE}) AS refers,
         string_agg(format('p.%I %s c.%I', p.attname, ${KEY_OPERATOR}, c.attname), ' AND ') AS matches,
         min(format('HAVING c.%I <@ range_agg(p.%I)', c.attname, p.attname)) FILTER (WHERE ${IS_PERIOD}) AS covers
       FROM generate_subscripts(conkey, 1) AS place, pg_attribute c, pg_attribute p
       WHERE ${ARE_PAIRED}) AS parts
-    WHERE contype = 'f' AND convalidated AND conparentid = 0
+    WHERE contype = 'f' AND ${condition}
+      AND conparentid = 0 AND to_json(k) ->> 'conenforced' IS DISTINCT FROM 'false'
       AND (${isWritten('conrelid')} OR ${isWritten('confrelid')})`;
 
 const PREDICATE = `COALESCE(pg_get_expr(indpred, indrelid), 'true')`;
@@ -100,7 +122,7 @@ const INDEX_OPERATOR = operatorNamed(`COALESCE(conexclop[place], ${equalityOf('i
 
 const DEFERRABLE = `SELECT conname, own,
       format('SELECT FROM (%s) a, (%1$s) b WHERE (a.tableoid, a.ctid) <> (b.tableoid, b.ctid) AND %s',
-        format('SELECT tableoid, ctid, %s FROM %s WHERE %s', cells, own, ${PREDICATE}), excludes)
+        format('SELECT tableoid, ctid, %s FROM %s WHERE %s', cells, own, ${PREDICATE}), excludes), NULL
     FROM pg_constraint JOIN pg_index ON indexrelid = conindid, LATERAL (
       SELECT ${ownRowsOf('conrelid')} AS own,
         string_agg(format('%s AS v%s', pg_get_indexdef(indexrelid, place, true), place), ', ') AS cells,
@@ -110,7 +132,7 @@ const DEFERRABLE = `SELECT conname, own,
     WHERE contype IN ('p', 'u', 'x') AND condeferrable AND conparentid = 0 AND ${isWritten('conrelid')}`;
 
 /** Wraps `body` in a DO block, with a dollar quote that does not occur in the body. */
-function block(body: string): string {
+export function block(body: string): string {
   let quote = '$patch$';
   while (body.includes(quote)) quote = `$_${quote.slice(1)}`;
   return `DO ${quote}\n${body} ${quote};\n`;

@@ -8,19 +8,19 @@
  */
 import { hash } from 'node:crypto';
 import type { Client, DatabaseError } from 'pg';
-import type { Cells, MergeSide, RowChange } from '../../api/row-comparison.ts';
-import { ownRows, quoteName } from '../../postgres/sql-text.ts';
-import { isNewValue, withoutOthers } from '../core/column-changes.ts';
-import { compareRows } from '../diff/compare-rows.ts';
-import { type ConflictMessage, conflictMessage } from '../core/conflict-messages.ts';
-import { BOTH_SIDES, type Conflicts } from '../core/conflicts.ts';
-import { lockTables } from '../core/lock-tables.ts';
-import { columnKey } from '../schema/merge-schema.ts';
-import { hasOldFile } from '../core/added-column-values.ts';
-import { OWN_PATH } from '../core/owners-path.ts';
-import { type PairOptions, pairTables, type TablePair, WHOLE } from '../diff/table-pairs.ts';
-import type { Column, Table } from '../core/tables.ts';
-import type { MergeRole } from '../core/user-privileges.ts';
+import type { Cells, MergeSide, RowChange } from '../../../api/row-comparison.ts';
+import { ownRows, quoteName } from '../../../postgres/sql-text.ts';
+import { isNewValue, withoutOthers } from '../../core/column-changes.ts';
+import { compareRows } from '../../diff/compare-rows.ts';
+import { type ConflictMessage, conflictMessage, verbatimMessage } from '../../core/conflict-messages.ts';
+import { BOTH_SIDES, type Conflicts } from '../../core/conflicts.ts';
+import { lockTables } from '../../core/lock-tables.ts';
+import { columnKey } from '../../schema/merge-schema.ts';
+import { hasOldFile } from '../../core/added-column-values.ts';
+import { OWN_PATH } from '../../core/owners-path.ts';
+import { type PairOptions, pairTables, type Side, type TablePair, WHOLE } from '../../diff/table-pairs.ts';
+import type { Column, Table } from '../../core/tables.ts';
+import type { MergeRole } from '../../core/user-privileges.ts';
 
 export interface RetypedSides extends Readonly<Record<Place, Client>> {
   /** The merge's temporary Postgres role, through which the session to the target also switches to a table's owner. */
@@ -28,6 +28,7 @@ export interface RetypedSides extends Readonly<Record<Place, Client>> {
   /** The options for comparing the base with the source. */
   readonly comparison: PairOptions;
   readonly isTargetOfBase: boolean;
+  readonly isUndo: boolean;
 }
 
 /** Sets of columns whose type one side of the merge changed, as `columnKey()` values. */
@@ -91,6 +92,11 @@ const WIDENED =
 const IN_WRITTEN_ROWS =
   'one branch changed the type, and its values differ from a plain cast only in a few rows that it also wrote: ' +
   "the other branch's values get a plain cast, so check them if the type was changed with USING";
+const ROUNDS_LATER = verbatimMessage(
+  'the earlier type would round values that were written since: resolve with theirs to round them',
+);
+/** Matches the types whose values a cast can round without an error. */
+const ROUNDED_TYPES = /^(?:numeric|real|double precision|interval|time(?:stamp)? with(?:out)? time zone)(?:\[\])?$/;
 const WIDER: Readonly<Record<string, readonly string[]>> = { smallint: ['integer', 'bigint'], integer: ['bigint'] };
 
 /**
@@ -160,6 +166,7 @@ class RetypedCheck implements RetypedColumns {
     // did not write the column.
     const isTheirs = columns.theirs.type !== columns.base.type || retyped.remadeIn.includes('theirs');
     if (!isTheirs && (await this.#hasWritten('theirs', retyped, columns.ours)) === false) return;
+    if (this.#sides.isUndo) await this.#checkRounding(retyped);
     const [theirs, ours] = [await this.#conversions('theirs', retyped), await this.#conversions('ours', retyped)];
     if (theirs === undefined || ours === undefined) this.withoutCast.add(columnKey(schema, table, name));
     if (theirs?.size !== 0 && ours?.size !== 0) this.converted.add(columnKey(schema, table, name));
@@ -195,6 +202,25 @@ class RetypedCheck implements RetypedColumns {
       const conflict = { kind: 'cast', schema, table, column: name, ...types, ...why } as const;
       if (this.#conflicts.sideOf(conflict) !== other) this.#conflicts.add(conflict, [other]);
     }
+  }
+
+  /** Reports a conflict if the type that an undo or a revert restores cannot hold the later values exactly. */
+  async #checkRounding({ tables, columns: { base, theirs, ours }, name }: Retyped): Promise<void> {
+    if (theirs.type === base.type || ours.type !== base.type || !ROUNDED_TYPES.test(ours.bareType)) return;
+    // The merge base or the target may lack a user-defined type.
+    for (const client of [this.#sides.base, this.#sides.ours])
+      if ((await client.query('SELECT WHERE to_regtype($1) IS NULL', [theirs.type])).rowCount === 1) return;
+    const pair = this.#pair(withoutOthers(tables.base, name)!, withoutOthers(tables.ours, name)!, WHOLE, ours);
+    const filter = `WHERE ${quoteName(name)}::${theirs.type}::${ours.bareType} <> ${quoteName(name)}`;
+    const rounded = (side: Side): Side => ({ ...side, parts: side.parts.map((part) => ({ ...part, filter })) });
+    const at = pair.table.columns.indexOf(name);
+    await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
+    const compared = { ...pair, before: rounded(pair.before), after: rounded(pair.after) };
+    if ((await this.#some('ours', compared, (change) => isNewValue(change, at))) !== true) return;
+    const { schema, name: table } = tables.ours;
+    const types = { base: base.type, ours: ours.type, theirs: theirs.type };
+    const conflict = { kind: 'cast', schema, table, column: name, ...types, ...ROUNDS_LATER } as const;
+    if (this.#conflicts.sideOf(conflict) !== 'theirs') this.#conflicts.add(conflict, ['theirs']);
   }
 
   /**

@@ -1,0 +1,128 @@
+/** The frame of the signed-in console: the header, the sidebar, and the page for the current URL. */
+import { Suspense } from 'preact/compat';
+import { useEffect, useRef, useState } from 'preact/hooks';
+import { Link, Redirect } from 'wouter-preact';
+import type { Project } from '../../api/v2/projects.ts';
+import { useAccess, useProjects } from '../access.ts';
+import { followChanges, useApi } from '../api.ts';
+import { Account } from '../members/account.tsx';
+import { usePlace } from '../navigation.ts';
+import { BlockerBanner } from '../parts/blockers.tsx';
+import { ProjectOfCommands } from '../parts/command.tsx';
+import { Empty, Failure, Loading } from '../parts/notice.tsx';
+import { Denied, PageGate } from '../parts/page-gate.tsx';
+import { formatPlace } from '../place.ts';
+import { actionOf, platformPage, projectPage } from './pages.tsx';
+import { BranchSelector, ProjectSelector } from './selectors.tsx';
+import { Sidebar } from './sidebar.tsx';
+
+const FIRST_PAGE = 'overview';
+
+export function Shell() {
+  const [isConnected, setIsConnected] = useState(true);
+  const [isMenuOpen, setIsMenuOpen] = useState(false);
+  const main = useRef<HTMLElement>(null);
+  useEffect(() => void followChanges(setIsConnected), []);
+  const { data, error: projectsError } = useProjects();
+  const error = useApi('GET /users/me/access', {}).error ?? projectsError;
+  const { principal } = useAccess();
+  const isLoaded = data !== undefined && principal !== undefined;
+  const version = useApi('GET /version', {}).data?.version;
+  const { projectId, branchId } = usePlace();
+  const projects = data?.projects ?? [];
+  const project = projects.find(({ id }) => id === projectId);
+  const enterPage = () => {
+    setIsMenuOpen(false);
+    focusOnce(main.current!);
+  };
+  return (
+    <>
+      <header>
+        <button type="button" class="skip" onClick={enterPage}>
+          Skip to the page
+        </button>
+        <button
+          type="button"
+          class="menu"
+          aria-expanded={isMenuOpen}
+          aria-controls="sidebar"
+          onClick={() => setIsMenuOpen(!isMenuOpen)}
+        >
+          Menu
+        </button>
+        <Link href="/projects" class="brand">
+          Strata
+        </Link>
+        <div class="selectors">
+          {project !== undefined && <ProjectSelector project={project} />}
+          {project !== undefined && branchId !== undefined && <BranchSelector {...{ project, branchId }} />}
+        </div>
+        {version !== undefined && <span class="release quiet">Version {version}</span>}
+        <Account />
+      </header>
+      {!isConnected && (
+        <p class="banner" role="status">
+          Strata is unreachable. Reconnecting…
+        </p>
+      )}
+      <BlockerBanner project={project} />
+      <div class="workspace">
+        <Sidebar project={project} isOpen={isMenuOpen} onNavigate={enterPage} />
+        <main ref={main}>
+          {error !== null && <Failure error={error} />}
+          {!isLoaded && error === null && <Loading />}
+          {isLoaded && (
+            <ProjectOfCommands.Provider value={projects.length > 1 ? nameAmong(projects, project) : undefined}>
+              <Suspense fallback={<Loading />}>
+                <CurrentPage {...{ projects, project }} />
+              </Suspense>
+            </ProjectOfCommands.Provider>
+          )}
+        </main>
+      </div>
+    </>
+  );
+}
+
+interface CurrentPageProps {
+  readonly projects: readonly Project[];
+  readonly project: Project | undefined;
+}
+
+function CurrentPage({ projects, project }: CurrentPageProps) {
+  const place = usePlace();
+  const { can } = useAccess();
+  const notFound = (
+    <Empty>
+      Page not found. <Link href="/projects">All projects</Link>
+    </Empty>
+  );
+  if (place.projectId === undefined) {
+    return <Redirect to={projects.length === 1 ? `/${projects[0]!.id}/${FIRST_PAGE}` : '/projects'} replace />;
+  }
+  if (project === undefined) {
+    const page = platformPage(place);
+    if (page === undefined) return notFound;
+    return page.action === undefined || can(page.action) ? <>{page.render()}</> : <Denied action={page.action} />;
+  }
+  if (place.page === undefined) return <Redirect to={formatPlace({ ...place, page: FIRST_PAGE })} replace />;
+  const page = projectPage(place.page);
+  if (page === undefined) return notFound;
+  return (
+    <PageGate key={project.id} project={project} action={actionOf(page)} place={place}>
+      {page.render(project, place)}
+    </PageGate>
+  );
+}
+
+/** Moves the keyboard's focus to an element, which does not stay focusable. */
+function focusOnce(element: HTMLElement): void {
+  element.tabIndex = -1;
+  element.focus();
+  element.addEventListener('blur', () => element.removeAttribute('tabindex'), { once: true });
+}
+
+/** Returns the project's name, or its ID if another project has the same name. */
+function nameAmong(projects: readonly Project[], project: Project | undefined): string | undefined {
+  return projects.some(({ id, name }) => name === project?.name && id !== project.id) ? project?.id : project?.name;
+}

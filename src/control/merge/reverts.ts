@@ -1,0 +1,72 @@
+/**
+ * Reverts a commit or a time range. A revert is a merge of a branch's own past into it: the merge base is the state
+ * after the commits, and the source is the state before them. It adds nothing to the graph of merges. Its undo is the
+ * revert of its own commit.
+ */
+import type { RevertOptions } from '../../api/v2/merges.ts';
+import { StrataError } from '../../base/errors.ts';
+import { resolveConflicts } from '../branches/merge-records.ts';
+import { type CommitRange, resolveCommit, resolveTimeRange } from '../commits/resolve-commits.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
+import type { BranchRow } from '../metadata/metadata.ts';
+import { countConflicts, mergeBranch } from './branch-merge.ts';
+import type { BranchMerge, MergeParts, MergeTerms } from './merge-parts.ts';
+
+export type RevertTerms = RevertOptions & Pick<MergeTerms, 'resolver' | 'mergedBy' | 'writeScript'>;
+
+export async function revertCommits(parts: MergeParts, branch: BranchRow, terms: RevertTerms): Promise<BranchMerge> {
+  const { commit_id: _id, since: _since, until: _until, tables, resolve, ...options } = terms;
+  requireAllowed(parts.context.metadata, branch, options.preview === true ? 'preview_revert' : 'revert');
+  const reverted = await findCommits(parts, branch, terms);
+  const subject = subjectOf(terms);
+  if (reverted.keeper.id !== branch.id) {
+    throw new StrataError(
+      'conflict',
+      `cannot revert ${subject}, because a restore has already removed that history from branch ${branch.name}: ` +
+        `it is now in branch ${reverted.keeper.name}`,
+    );
+  }
+  const hasSelection = tables?.every(({ keys, where }) => (keys ?? where) !== undefined) ?? false;
+  if (reverted.isMixed && !hasSelection) {
+    throw new StrataError(
+      'bad-request',
+      `cannot revert all of ${subject}, which can include other commits of the source, or a new copy of a table: ` +
+        'select the rows with --table and either --key or --where (tables)',
+    );
+  }
+  // The condition `true` selects the whole table, which needs no key and has no limit on rows.
+  const pick = tables?.map((each) => (each.where?.trim().toLowerCase() === 'true' ? { table: each.table } : each));
+  if (terms.commit_id !== undefined) options.db_name ??= await databaseOf(parts, branch, reverted);
+  const { metadata } = parts.context;
+  // The end of a time range can move between a preview and the revert.
+  const revertName = terms.commit_id === undefined ? `since ${reverted.beforeLsn}` : `commit ${reverted.afterLsn}`;
+  const undone = { ...reverted, revertName };
+  const asked = { ...options, source_branch_id: branch.id, undo: true, reverted: undone, pick, settle: resolve };
+  const merge = await mergeBranch(parts, branch.project_id, branch.id, asked);
+  if (countConflicts(merge) === 0 && (options.preview !== true || options.writeScript !== undefined)) {
+    // A later revert of the same commits must not reuse these resolutions.
+    const used = merge.databases.flatMap(({ settledIds = [] }) => settledIds.map((id) => [id, null] as const));
+    resolveConflicts(metadata, { source: branch, branch }, options.resolver ?? '', Object.fromEntries(used));
+  }
+  return merge;
+}
+
+/** Returns the database of a commit, if the branch has several. */
+async function databaseOf({ catalog, context }: MergeParts, branch: BranchRow, range: CommitRange) {
+  if (catalog.databases(branch.id).length < 2) return undefined;
+  const commits = { timelineId: range.timelineId, fromLsn: range.beforeLsn, toLsn: range.afterLsn };
+  const found = await context.storage.commits.listCommits({ ...commits, rowsMin: 0, order: 'newest', limit: 2 });
+  return found.commits.length === 1 ? found.commits[0]!.database : undefined;
+}
+
+/** Names the reverted commits in a message. */
+export function subjectOf({ commit_id: id, since, until = 'now' }: RevertOptions): string {
+  return id === undefined ? `the commits from ${since} to ${until}` : `commit ${id.trim()}`;
+}
+
+function findCommits(parts: MergeParts, branch: BranchRow, options: RevertOptions): Promise<CommitRange> {
+  const { commit_id: id, since, until } = options;
+  if (id !== undefined && (since ?? until) === undefined) return resolveCommit(parts, branch, id);
+  if (id === undefined && since !== undefined) return resolveTimeRange(parts, branch, { since, until });
+  throw new StrataError('bad-request', 'specify either commit_id, or since and optionally until');
+}

@@ -1,0 +1,109 @@
+/** Describes what the catalogs of a commit window show about users' tables and objects. */
+import { FOLLOW_SCHEMA } from '../../../api/follow/state-table.ts';
+import { SCHEMA_ACTIONS, type SchemaChange, type TableNames } from '../../../api/history/commits.ts';
+import type { CatalogHistory, ObjectChange } from './catalog-history.ts';
+import { type CatalogRow, PG_ATTRIBUTE, PG_CLASS, PG_INHERITS, PG_LARGEOBJECT, PG_NAMESPACE } from './catalog-rows.ts';
+
+export interface ObjectSummary extends SchemaChange {
+  /** The OID of the relation that is the object, or has it as a part. Otherwise 0. */
+  readonly relation: number;
+  /** The file whose rows a truncation or a drop has removed. */
+  readonly lostFile?: number | undefined;
+}
+
+const HIDDEN_SCHEMA = new RegExp(`^(pg_.*|information_schema|${FOLLOW_SCHEMA})$`);
+/** The name that Postgres gives a dropped column. */
+const DROPPED_COLUMN = '........pg.dropped.';
+
+/** Returns the files of users' tables. With `oids`, only of those tables. */
+export function tableFiles(catalogs: CatalogHistory, oids?: ReadonlySet<number>): Set<number> {
+  const files = new Set<number>();
+  for (const [file, oid] of catalogs.owners) {
+    if (oids?.has(oid) === false) continue;
+    const row = catalogs.lastRow(PG_CLASS, oid)!;
+    if (row.kind === 'table' && (oid === PG_LARGEOBJECT || !isHidden(catalogs, row))) files.add(file);
+  }
+  return files;
+}
+
+/** Adds to `oids` the relations that have had one of the names, and all partitions and children of those in `oids`. */
+export function addTablesNamed(catalogs: CatalogHistory, names: TableNames, oids: Set<number>): void {
+  const isNamed = ({ kind, name, schema }: CatalogRow): boolean =>
+    kind.endsWith('table') &&
+    (names.includes(name) ||
+      catalogs.versionsOf(PG_NAMESPACE, schema).some((each) => names.includes(`${each.name}.${name}`)));
+  for (const oid of catalogs.idsOf(PG_CLASS)) if (catalogs.versionsOf(PG_CLASS, oid).some(isNamed)) oids.add(oid);
+  const links = [...catalogs.idsOf(PG_INHERITS)].flatMap((oid) => catalogs.versionsOf(PG_INHERITS, oid));
+  const children = Map.groupBy(links, ({ relation }) => relation);
+  for (const oid of oids) for (const { id } of children.get(oid) ?? []) oids.add(id);
+}
+
+/** Returns a table, or the root of its partition tree, as it was called at a commit. */
+export function rootOf(catalogs: CatalogHistory, oid: number, commit: number): { schema: string; name: string } {
+  const link = catalogs.existingAt(PG_INHERITS, oid, commit) ?? catalogs.existingAt(PG_INHERITS, oid, commit - 1);
+  if (link !== undefined && catalogs.rowAt(PG_CLASS, link.relation, commit)?.kind === 'partitioned table') {
+    return rootOf(catalogs, link.relation, commit);
+  }
+  const { schema, name } = catalogs.rowAt(PG_CLASS, oid, commit)!;
+  return { schema: catalogs.rowAt(PG_NAMESPACE, schema, commit)?.name ?? '', name };
+}
+
+/** Returns the schema changes of a commit, the most destructive first. A new or dropped relation has no parts. */
+export function schemaChangesOf(catalogs: CatalogHistory, commit: number): ObjectSummary[] {
+  const all = (catalogs.changes.get(commit) ?? []).flatMap((change) => summarize(catalogs, change) ?? []);
+  const isVague = ({ action, kind, relation }: ObjectSummary): boolean =>
+    action === 'alter' && kind === catalogs.rowAt(PG_CLASS, relation, commit)?.kind;
+  const explained = new Set(all.flatMap((each) => (isVague(each) ? [] : each.relation)));
+  const needed = all.filter((each) => !isVague(each) || !explained.has(each.relation));
+  const distinct = new Map(needed.map((each) => [`${each.action} ${each.kind} ${each.name}`, each]));
+  const rank = ({ action, kind }: ObjectSummary): number =>
+    2 * SCHEMA_ACTIONS.indexOf(action) + Number(kind !== 'table');
+  return [...distinct.values()].sort((a, b) => rank(a) - rank(b));
+}
+
+function summarize(catalogs: CatalogHistory, change: ObjectChange): ObjectSummary | undefined {
+  const { catalog, commit, before } = change;
+  const isDroppedColumn = catalog === PG_ATTRIBUTE && change.after?.name.startsWith(DROPPED_COLUMN) === true;
+  const after = isDroppedColumn ? undefined : change.after;
+  const row = after ?? before;
+  if (row === undefined || row.kind === '' || row.name.startsWith(DROPPED_COLUMN)) return undefined;
+  if (catalog === PG_NAMESPACE ? HIDDEN_SCHEMA.test(row.name) : isHidden(catalogs, row)) return undefined;
+  const isRenamed = before && after && (before.name !== after.name || before.schema !== after.schema);
+  const action = before === undefined ? 'create' : after === undefined ? 'drop' : isRenamed ? 'rename' : 'alter';
+  const qualified = ({ schema, name }: CatalogRow): string =>
+    schema === 0 ? name : `${catalogs.rowAt(PG_NAMESPACE, schema, commit)?.name}.${name}`;
+  const summary = { action, kind: row.kind, name: qualified(row), relation: 0 } as const;
+  if (row.relation === 0) {
+    const own = { ...summary, ...(isRenamed && { formerName: qualified(before) }) };
+    return catalog === PG_CLASS ? summarizeRelation(catalogs, change, own) : own;
+  }
+  const oid = catalog === PG_INHERITS ? row.id : row.relation;
+  const relation = catalogs.existingAt(PG_CLASS, oid, commit);
+  if (relation === undefined || catalogs.existingAt(PG_CLASS, oid, commit - 1) === undefined) return undefined;
+  if (['', 'index'].includes(relation.kind) || isHidden(catalogs, relation)) return undefined;
+  const whole = { kind: relation.kind, name: qualified(relation), relation: oid };
+  if (catalog === PG_INHERITS) return { ...whole, action: after === undefined ? 'detach' : 'attach' };
+  if (row.kind === 'definition') return { ...whole, action: 'alter' };
+  const formerName = before?.name !== row.name && before ? `${whole.name}.${before.name}` : undefined;
+  return { ...summary, name: `${whole.name}.${row.name}`, formerName, relation: oid };
+}
+
+function summarizeRelation(
+  catalogs: CatalogHistory,
+  { before, after, newFiles }: ObjectChange,
+  summary: ObjectSummary,
+) {
+  const { id: relation, kind } = (after ?? before)!;
+  if (kind === 'index' && summary.action === 'alter') return undefined;
+  const hasRows = kind === 'table' || kind === 'materialized view';
+  if (!hasRows || before === undefined || before.file === after?.file) return { ...summary, relation };
+  if (after !== undefined && newFiles.every((file) => catalogs.rewrittenFiles.has(file))) {
+    return { ...summary, relation, action: 'rewrite' } as const;
+  }
+  const lostFile = kind === 'table' ? before.file : undefined;
+  return { ...summary, relation, lostFile, action: after === undefined ? 'drop' : 'truncate' } as const;
+}
+
+function isHidden(catalogs: CatalogHistory, { schema }: CatalogRow): boolean {
+  return HIDDEN_SCHEMA.test(catalogs.lastRow(PG_NAMESPACE, schema)?.name ?? '');
+}

@@ -1,0 +1,3 @@
+import { describeWorkflow } from './console-workflow.ts';
+
+describeWorkflow(20, { checksEveryPage: true });
