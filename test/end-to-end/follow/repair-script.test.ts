@@ -44,6 +44,21 @@ for (const method of ['logical', 'physical'] as const) {
           },
         });
       }
+
+      const asApp = (sql: string) => source.sql(sql, 'app');
+      await asApp('CREATE TABLE counters (id int PRIMARY KEY, hits int); INSERT INTO counters VALUES (1, 10)');
+      await caughtUp();
+      await asApp('UPDATE counters SET hits = hits + 100');
+      await caughtUp();
+      const id = await lastCommitOf(platform, 'counters', scope);
+      await asApp('UPDATE counters SET hits = hits + 1');
+      await caughtUp();
+      const selection = ['--table', 'counters', '--key', '1', '--rule', 'counters.hits=sum'];
+      const { stdout: script } = await platform.cli(['revert', id, ...scope, ...selection, '--script']);
+      assert.match(script, /^-- Warning: if an earlier script for these commits has run/m);
+      psql(script);
+      assert.throws(() => psql(script), /no longer as expected/);
+      assert.equal(await asApp('SELECT hits FROM counters'), '11');
       await platform.cli(['unfollow', prod.id, '--yes']);
     },
   );

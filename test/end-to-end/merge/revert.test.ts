@@ -141,7 +141,9 @@ test('an enum label that later rows use is not removed', async () => {
   await platform.psql(`CREATE TYPE mood AS ENUM ('calm'); CREATE TABLE moods (mood mood)`);
   const id = await mistake('moods', `ALTER TYPE mood ADD VALUE 'glad'; INSERT INTO moods VALUES ('calm')`);
   await platform.psql(`INSERT INTO moods VALUES ('glad')`);
-  assert.match(await refusal(id), /"glad": update or delete the rows that have this value/);
+  const message = await refusal(id);
+  assert.match(message, /"glad": update or delete the rows that have this value/);
+  assert.doesNotMatch(message, /pgdelta/);
 });
 
 test('a column of a table without a key returns without the rows that were deleted since', async () => {

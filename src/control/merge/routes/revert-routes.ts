@@ -17,6 +17,8 @@ const SIDES =
   'and ours is the current state';
 const ONLY_ROWS =
   'only the selected tables are reverted: omit --table to revert cascaded changes and all schema changes too';
+const REPEATS =
+  'Warning: if an earlier script for these commits has run, the rules sum and renumber repeat its changes.';
 /** The words of a revert for those of a merge, whose messages name two branches. Earlier entries take precedence. */
 const WORDING = [
   [
@@ -33,6 +35,10 @@ const WORDING = [
   [
     /(invalid input value for enum .*?): change the type .*/s,
     '$1: update or delete the rows that have this value, then revert again',
+  ],
+  [
+    /cannot drop type (\S+?)__pgdelta_replaced because .*/s,
+    'cannot restore the earlier labels of type $1, because columns or other objects still use its current labels',
   ],
   [/ in their branch/, ''],
   [/\bmerge again/, 'revert again'],
@@ -61,7 +67,9 @@ export function registerReverts({ serve, control }: ApiScope): void {
       if (text.destroyed) throw new StrataError('unavailable', 'the client disconnected');
       if (!hasBegun) {
         access.requireAgain();
-        text.write(comments([`Reverts ${subjectOf(body.revert)} of branch ${branch.name}. Run it with psql.`]));
+        const title = `Reverts ${subjectOf(body.revert)} of branch ${branch.name}. Run it with psql.`;
+        const mayRepeat = Object.values(body.revert.rules ?? {}).some((rule) => rule === 'sum' || rule === 'renumber');
+        text.write(comments(mayRepeat ? [title, REPEATS] : [title]));
         hasBegun = true;
         begun.resolve(undefined);
       }
