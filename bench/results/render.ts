@@ -65,9 +65,10 @@ export function staleResults(): string[] {
 }
 
 function generatedFiles(): Record<string, string> {
+  const shown = Object.entries<Table>(RESULTS).filter(([, { rows }]) => Object.keys(rows).length > 0);
   return {
     'README.md': fill('README.md', { summary: README }),
-    'docs/reference/benchmarks.md': fill('docs/reference/benchmarks.md', RESULTS),
+    'docs/reference/benchmarks.md': fill('docs/reference/benchmarks.md', Object.fromEntries(shown)),
     'docs/images/benchmarks.svg': chartSvg(RATES, TIMES),
   };
 }

@@ -12,6 +12,8 @@ export interface Table {
   readonly columns: readonly string[];
   /** Each key is the first cell of its row. For the chart, the last cell must be a list of ratios. */
   readonly rows: Readonly<Record<string, readonly string[]>>;
+  /** Secondary figures, which stand only in this file. The page omits a table that has no other rows. */
+  readonly details?: Table['rows'];
 }
 
 const BENCH = 'npm run bench -- --only';
@@ -36,8 +38,10 @@ export const RESULTS = {
     rows: {
       'Socket handoff, against a direct connection': ['0.98 to 1.09 ×; 0.91 × with a connection per transaction'],
       'Pooled reads, against PgBouncer 1.18.0': ['0.97 × with 32 clients; 1.11 × with 200'],
-      'Pooler CPU per transaction': ['61 µs; PgBouncer 44 µs'],
       'Pooled latency, 10,000 clients': ['2.9 s; p99 1.2 × that'],
+    },
+    details: {
+      'Pooler CPU per transaction': ['61 µs; PgBouncer 44 µs'],
       '`POST /sql`, beyond a TCP query': ['0.48 ms; 1.12 ms on the API port'],
     },
   },
@@ -56,10 +60,12 @@ export const RESULTS = {
     commands: [`${BENCH} durable-commits,append,commit-latency`],
     columns: RESULT,
     rows: {
-      'CPU per commit': ['137 to 359 µs; Postgres 118 to 284 µs'],
-      'CPU per commit, three safekeepers': ['248 µs; Postgres 138 µs'],
       'Ratio with 1 ms flushes (`--sync-delay 1`)': ['0.91 to 1.01'],
       'The same, three safekeepers': ['0.53'],
+    },
+    details: {
+      'CPU per commit': ['137 to 359 µs; Postgres 118 to 284 µs'],
+      'CPU per commit, three safekeepers': ['248 µs; Postgres 138 µs'],
       'Appending to a safekeeper': ['310 MB/s; RAM disk 401; plain `O_DSYNC` file 1,092'],
       'Durable write, one safekeeper': ['0.22 ms, p99 0.78; disk alone 0.12'],
       'Durable write, three safekeepers': ['0.29 ms, p99 1.32; disk alone 0.13'],
@@ -82,7 +88,8 @@ export const RESULTS = {
   writeCosts: {
     commands: [],
     columns: ['For 2.8 GB of WAL', 'Plain Postgres', 'Compute', 'Safekeeper', 'Pageserver', 'Others'],
-    rows: {
+    rows: {},
+    details: {
       'Written, GB': ['11.9', '11.7', '3.7', '4.1', '0.1'],
       'CPU time, s': ['229', '224', '44', '216', '14'],
     },
@@ -105,10 +112,12 @@ export const RESULTS = {
     columns: ['Quarter of the hour', '1', '2', '3', '4'],
     rows: {
       'Disk, median MB': ['1,735', '1,861', '1,878', '1,875'],
-      'Masked branch, median MB': ['289', '292', '292', '292'],
       'Memory, median MB': ['1,739', '1,897', '1,900', '1,973'],
-      'Open files, median': ['1,054', '1,160', '1,229', '1,160'],
       'Commits per second, mean': ['2,362', '1,999', '1,840', '1,840'],
+    },
+    details: {
+      'Masked branch, median MB': ['289', '292', '292', '292'],
+      'Open files, median': ['1,054', '1,160', '1,229', '1,160'],
     },
   },
   wake: {
@@ -124,11 +133,13 @@ export const RESULTS = {
     commands: [`${BENCH} wake-reads,failover,empty-disk,recovery,encryption,upload-interval`],
     columns: RESULT,
     rows: {
+      'Scan of 750 MB from the bucket': ['6.1 s; 2.28 × the 2.7 s from disk'],
+      '`strata recover` to the first row': ['10.6 s for 1 GB of narrow rows; 9.5 s for 10 GB of wide rows'],
+    },
+    details: {
       'First 300 lookups without the cache': ['100 ms; 31 ms after prefetching'],
       '`kill -9` of Postgres to the next commit': ['225 ms; maximum 269'],
       'First row from the bucket': ['728 ms; 249 ms from disk'],
-      'Scan of 750 MB from the bucket': ['6.1 s; 2.28 × the 2.7 s from disk'],
-      '`strata recover` to the first row': ['10.6 s for 1 GB of narrow rows; 9.5 s for 10 GB of wide rows'],
       'With encryption, against without': ['Scan 0.91 ×; ingest 7.7 MB/s, 1.19 × (noise)'],
       'Commits, uploading every 5 s against 5 min': ['0.88 and 1.04 × in two runs'],
     },
@@ -138,13 +149,15 @@ export const RESULTS = {
     columns: RESULT,
     rows: {
       'Replication lag': ['15 ms, p99 19'],
-      'Forwarded write': ['0.9 ms; direct 0.4 ms; the next read 14 ms'],
       Resizing: ['7 ms on request; 13 s after load starts'],
-      'Adding a replica': ['167 ms on request; 12 s after load starts'],
       'Reads, 25% of pages cached': ['9,514 tps; fully cached 31,318'],
       'Writes, 25% of pages cached': ['1,856 tps; fully cached 5,487'],
       'Idle platform, proportional set size': ['212 MB; 236 MB directly after loading'],
       'Each active endpoint': ['23 MB, plus 2.9 MB in the platform'],
+    },
+    details: {
+      'Forwarded write': ['0.9 ms; direct 0.4 ms; the next read 14 ms'],
+      'Adding a replica': ['167 ms on request; 12 s after load starts'],
     },
   },
   branches: {
@@ -154,24 +167,26 @@ export const RESULTS = {
       'Create a branch, idle platform, 1,000 present': ['3.4 ms'],
       'Its p99': ['8.2 ms; 15 ms with `STRATA_BENCH_BRANCHES=10000`'],
       'From creation to the first row': ['Branch 66 ms; project 84 ms'],
-      'With 10,000 branches': ['Listing 0.5 s; platform start 2.3 s'],
-      'Pageserver memory per branch': ['5 kB; about 30 kB after a wake'],
       'Disk per branch': ['18 kB; after a wake, 280 kB more, WAL, and at least 2 MB of cache'],
       "First branch's read and scan rates": ['0.84 and 0.96 × the warm parent (784 MB); 0.83 and 1.00 (7.5 GB)'],
       'The same without a lender': ['0.61 and 0.18 (784 MB); 0.37 and 0.16 (7.5 GB)'],
+      'Directly after loading 10 GB': ['Branch creation 60 ms; wake 1 s'],
+    },
+    details: {
+      'With 10,000 branches': ['Listing 0.5 s; platform start 2.3 s'],
+      'Pageserver memory per branch': ['5 kB; about 30 kB after a wake'],
       "Parent's commits while lending, p99": ['2.4 ms; otherwise 1.1 ms'],
       "Page reads beside another branch's scan, p99": ['6.1 ms'],
-      'Directly after loading 10 GB': ['Branch creation 60 ms; wake 1 s'],
-      'Memory during that load': ['Pageserver 0.8 GB; safekeepers 0.2 GB'],
+      'Memory during a load of 10 GB': ['Pageserver 0.8 GB; safekeepers 0.2 GB'],
     },
   },
   hardBranches: {
-    commands: [`${BUILT} ${BENCH} many-tables,busy-parent`, `${BUILT} ${BENCH} heavy-writes`],
+    commands: [`${BUILT} ${BENCH} many-tables,busy-parent,heavy-writes`],
     release: '0.16.0',
     columns: RESULT,
     rows: {
-      'Wake with; without the cache, 20,000 tables': ['275; 505 ms. 2.2; 2.9 × that with 20 tables'],
-      'New branch before; after a suspend, the same': ['453; 734 ms. 1.2; 2.8 ×'],
+      'Wake, 20,000 tables against 20': ['275 ms (2.2 ×); without the cache 505 ms (2.9 ×)'],
+      'New branch, the same': ['453 ms (1.2 ×); after a suspend 734 ms (2.8 ×)'],
       'Branch and scan of 450 MB, parent under pgbench': ["9.2 s, maximum 25; 10 × the parent's own scan"],
       'Disk growth after five such branches': ['527 MB, of which 409 MB is the newest shared cache'],
       'First row of a branch after bulk work on 2 GB': ['3.0 s'],
@@ -181,16 +196,23 @@ export const RESULTS = {
     commands: [`${BENCH} agents`],
     columns: ['Workers × steps, on 498 MB', 'Steps/s', 'Peak memory, disk', 'Ratio'],
     rows: {
-      '5 × 20': ['2.1', '2.5, 1.8 GB', '3.4'],
       '10 × 100': ['2.3', '3.4, 4.5 GB', '3.2'],
       '1,000 sibling branches': ['2.5', '3.8, 4.3 GB', '3.8'],
     },
+    details: {
+      '5 × 20': ['2.1', '2.5, 1.8 GB', '3.4'],
+    },
   },
+  // BranchBench (https://arxiv.org/abs/2604.17180) ran with its harness (https://github.com/ElaineAng/db-fork) at
+  // b0b7b04: full configurations, the Neon backend without its branch cap, and generated TPC-C data. `software_dev`
+  // needs `schema_changes: 2`, and `simulation` needs `max_connections=1100`. Both `simulation` runs had two failed
+  // comparisons, because the harness deletes branches that it compares.
   branchBench: {
     commands: [],
     release: 'before 0.9.0, except the last row',
     columns: ['Workflow', '1 warehouse; 5 warehouses'],
-    rows: {
+    rows: {},
+    details: {
       '`failure_repro`': ['8; 9 s'],
       '`data_cleaning`': ['42; 92 s'],
       '`software_dev`': ['188; 865 s, with about 40 GB of disk'],
@@ -216,14 +238,16 @@ export const RESULTS = {
       'Connecting to 60 busy branches': ['4.7 s; maximum 7.2'],
       'Wake beside their first queries; beside later ones': ['0.8 s, p99 2.3; 1.0 s, p99 2.1'],
       'Branch creation, the same': ['0.3 s, p99 5.0; 0.2 s, p99 1.1'],
-      'Listing, the same': ['40 ms, p99 526; 34 ms, p99 291'],
       '300 new branches; 300 wakes at once (0.10.0)': ['First client 1.3; 0.54 s. Last client 88; 53 s'],
-      Meanwhile: ['Longest API read 0.38; 0.21 s. Commit p99 207; 166 ms'],
       'Commits beside a runaway sandbox (0.13.1, on tmpfs)': ['0.56 × if it inserts; otherwise 0.75 to 0.85 ×'],
       'Beside its inserts': ['Branch creation 252 ms, not 50; cold wake and scan 1.0 s, not 0.2'],
+    },
+    details: {
+      'Listing beside their first queries; beside later ones': ['40 ms, p99 526; 34 ms, p99 291'],
+      'During the 300 new branches; wakes': ['Longest API read 0.38; 0.21 s. Commit p99 207; 166 ms'],
       'Confined against unconfined (0.13.1)': ['Reads 1.26 × (noise); commits 1.01 ×; wake time 1.05 ×, cold 0.90 ×'],
       '5,000 projects, against a small platform': ['Wake 0.99 ×, CLI 1.07 ×; with 10,000 more branches, 1.05 and 0.94'],
-      'Their idle CPU (0.12.0)': ['1.9% of a core'],
+      'Idle CPU with 5,000 projects (0.12.0)': ['1.9% of a core'],
     },
   },
   follow: {
@@ -234,6 +258,8 @@ export const RESULTS = {
       'Lag at 1,000 commits/s': ['101 ms, p99 269; seconds if short of CPU', '72 ms, p99 165'],
       'New branch, against an ordinary project': ['241 ms; 1.33 ×', '557 ms; 2.62 ×. At 10 GB, 2.39 × (0.7.1)'],
       'Cutover without checksums': ['2.1 s', '1.4 s'],
+    },
+    details: {
       '1,200 tables, 5 inserts/s (`follow-load`)': ['Lag 322 ms; 3.8% of a core on the source', ''],
     },
   },
@@ -243,6 +269,8 @@ export const RESULTS = {
     rows: {
       'First copy, against an import': ['18 s; 2.17 ×', '111 s; 1.31 ×'],
       'Refresh of 1,000 rows': ['2.8 s', '1.9 s'],
+    },
+    details: {
       'Peak worker memory': ['134 MB', '208 MB'],
     },
   },
@@ -258,11 +286,13 @@ export const RESULTS = {
       'Ratio of commits, round trips of 0.2 and 1 ms': ['0.86, 0.69'],
       'Reads, against a direct connection': ['0.63 ×; 0.46 × with the endpoint in `options`'],
       'Cold wake': ['411 ms'],
+      'Failover after a lost host': ['Compute 5.2 s; pageserver 5.6 s; leader 4.8 s'],
+      'A metadata query of 10 s': ['Delays wakes and the API by 10 s; longest commit 49 ms'],
+    },
+    details: {
       'CPU time': ['About 2 ms per commit, 450 ms per cold wake'],
       "Pause of a project's move": ['48 ms; maximum 58'],
-      'Failover after a lost host': ['Compute 5.2 s; pageserver 5.6 s; leader 4.8 s'],
       'Failover after a kill': ['Agent up to 5.7 s; leader up to 1.8 s'],
-      'A metadata query of 10 s': ['Delays wakes and the API by 10 s; longest commit 49 ms'],
     },
   },
   kubernetes: {
@@ -271,6 +301,8 @@ export const RESULTS = {
     rows: {
       'To the first row': ['`helm install` 33 s; cold wake 256 ms; new branch 305 ms'],
       "Failover of a compute's node": ['5.9 s; 11.3 s if it also has the leader, proxy and storage'],
+    },
+    details: {
       'Idle compute pod': ['84 MB'],
     },
   },
@@ -282,14 +314,16 @@ export const RESULTS = {
     columns: RESULT,
     rows: {
       'Point reads, 2 shards against unsharded': ['Simple 0.77 ×; extended 0.73 ×; prepared 0.67 ×; latency 1.24 ×'],
-      '`COPY`, the same': ['0.81 ×'],
       'Writes, 4 shards of 0.25 CU against 1': ['3.38 ×'],
       'Report over 10 million rows': ['91 s; proxy memory grows from 71 to 108 MiB'],
-      'Split directly after loading': ['431 ms at 1 GB; 1,233 ms at 10 GB'],
-      'Idle split, 1 GB against 0.1 GB': ['1.09 × the time'],
       'Split under load': ['264 to 526 ms'],
       'Wait of moving keys': ['Writes 501 to 1,929 ms; reads 296 to 708 ms'],
       'Wait of writes to staying keys': ['85 to 1,037 ms; 23 to 221 ms before the split'],
+    },
+    details: {
+      '`COPY`, 2 shards against unsharded': ['0.81 ×'],
+      'Split directly after loading': ['431 ms at 1 GB; 1,233 ms at 10 GB'],
+      'Idle split, 1 GB against 0.1 GB': ['1.09 × the time'],
       'Undo, 50,000 rows': ['1.4 s; pause 29 to 67 ms; waits 288 ms (moving), 268 ms (staying)'],
     },
   },
@@ -298,9 +332,11 @@ export const RESULTS = {
     columns: ['Merge of 100,000 rows', 'One statement', 'Strata', 'Ratio'],
     rows: {
       'Update, insert, delete among 10 million': ['1.0, 0.4, 0.1 s', '4.0, 3.0, 2.5 s', '3.9, 7.3, 23.1'],
+      'Delete without a key': ['0.3 s', '4.6 s', '15.5'],
+    },
+    details: {
       'Update of an indexed column': ['1.2 s', '5.6 s', '4.8'],
       'Update, two-column key': ['0.6 s', '4.6 s', '8.4'],
-      'Delete without a key': ['0.3 s', '4.6 s', '15.5'],
     },
   },
   mergeCosts: {
@@ -308,12 +344,14 @@ export const RESULTS = {
     columns: RESULT,
     rows: {
       'Diff; preview, 1,000 of a million rows': ['83; 192 ms. With cold computes 452; 876 ms'],
-      'Update merge beside writes to other rows': ['4.3 s; p99 6 ms per write'],
       'Longest wait of one write to a merged row': ['60 ms'],
       'The same, continuous writes': ['2.1 s for 100,000 rows; 35 ms for 1,000'],
-      'With `--max-wait 100ms`': ['169 ms, and the merge fails'],
       'Merge of one column, 1,000; 10,000 tables': ["2.0; 2.4 s. Other projects' connections wait up to 193 ms"],
       'Fast-forward, 20,000; 2 million rows': ['3.3; 4.9 s'],
+    },
+    details: {
+      'Update merge beside writes to other rows': ['4.3 s; p99 6 ms per write'],
+      'Longest wait of continuous writes, `--max-wait 100ms`': ['169 ms, and the merge fails'],
     },
   },
   history: {
@@ -323,9 +361,11 @@ export const RESULTS = {
     rows: {
       'Of a million commits: the newest 50; the largest': ['42 ms; 3.7 s'],
       'Ten versions of a row; a key that never existed': ['4.1; 15 s'],
-      Bisect: ['5.4 s'],
       'Revert of 1,000 rows among 1; 10 million': ['1.2; 1.1 s'],
       'Revert of 500,000; 5 million rows': ['32; 351 s, or 4.5; 4.0 × the statement on Strata. 375 MB for both'],
+    },
+    details: {
+      Bisect: ['5.4 s'],
     },
   },
   coldScan: {
@@ -337,12 +377,14 @@ export const RESULTS = {
     commands: [`${QUICK} get-page,ingest,catch-up`, `${BENCH} nested-branches`],
     columns: RESULT,
     rows: {
+      'Through 1,000 nested branches': ['61 µs; root 60 µs; in process 1.34 ×'],
+      'Catch-up: one timeline; two': ['59; 93 MB/s. Without threads 53; 68'],
+    },
+    details: {
       'GetPage: image; ten WAL records': ['92 µs, p99 172; 50 µs, p99 638. Without a store 20 to 51 µs'],
       'The same in batches': ['679; 296 MB/s. Without a store 4,162 MB/s'],
       'Previously read images': ['60 µs; 1,754 MB/s in batches'],
-      'Through 1,000 nested branches': ['61 µs; root 60 µs; in process 1.34 ×'],
       'WAL ingest': ['109 MB/s; decoding alone 486'],
-      'Catch-up: one timeline; two': ['59; 93 MB/s. Without threads 53; 68'],
     },
   },
   other: {
@@ -350,13 +392,15 @@ export const RESULTS = {
     columns: ['Command', 'Result'],
     rows: {
       '`bin/strata backup`, 836 MB': ['76 MB in 10 s; later backups 1 s'],
+      'API request, metadata in Postgres': ['About 3 × the time with SQLite'],
+      '`npm test`; `npm run test:all`': ['5 min 53 s; 66 min'],
+    },
+    details: {
       '`--only masks-large-refresh`, 120,000 of 2 million rows': ['32 s on a busy machine'],
       '`--only dev-switch`': ['410 ms; 1.14 × `branches list`'],
       'First `npm start`': ['About 5 s'],
       '`bin/strata safekeepers add`': ['Commits pause for 2 s'],
-      'API request, metadata in Postgres': ['About 3 × the time with SQLite'],
       '`CREATE DATABASE … STRATEGY FILE_COPY`': ['About 100 MB/s'],
-      '`npm test`; `npm run test:all`': ['5 min 53 s; 66 min'],
     },
   },
 } as const satisfies Record<string, Table>;
