@@ -363,8 +363,6 @@ export const RESULTS = {
       'Ten versions of a row; a key that never existed': ['4.1; 15 s'],
       'Revert of 1,000 rows among 1; 10 million': ['1.2; 1.1 s'],
       'Revert of 500,000; 5 million rows': ['32; 351 s, or 4.5; 4.0 × the statement on Strata. 375 MB for both'],
-    },
-    details: {
       Bisect: ['5.4 s'],
     },
   },
