@@ -239,15 +239,16 @@ export const RESULTS = {
       'Wake beside their first queries; beside later ones': ['0.8 s, p99 2.3; 1.0 s, p99 2.1'],
       'Branch creation, the same': ['0.3 s, p99 5.0; 0.2 s, p99 1.1'],
       '300 new branches; 300 wakes at once (0.10.0)': ['First client 1.3; 0.54 s. Last client 88; 53 s'],
+      'Commit p99 meanwhile': ['207; 166 ms'],
+      'Idle CPU with 5,000 projects (0.12.0)': ['1.9% of a core'],
       'Commits beside a runaway sandbox (0.13.1, on tmpfs)': ['0.56 × if it inserts; otherwise 0.75 to 0.85 ×'],
       'Beside its inserts': ['Branch creation 252 ms, not 50; cold wake and scan 1.0 s, not 0.2'],
     },
     details: {
       'Listing beside their first queries; beside later ones': ['40 ms, p99 526; 34 ms, p99 291'],
-      'During the 300 new branches; wakes': ['Longest API read 0.38; 0.21 s. Commit p99 207; 166 ms'],
+      'Longest API read during 300 new branches; wakes': ['0.38; 0.21 s'],
       'Confined against unconfined (0.13.1)': ['Reads 1.26 × (noise); commits 1.01 ×; wake time 1.05 ×, cold 0.90 ×'],
       '5,000 projects, against a small platform': ['Wake 0.99 ×, CLI 1.07 ×; with 10,000 more branches, 1.05 and 0.94'],
-      'Idle CPU with 5,000 projects (0.12.0)': ['1.9% of a core'],
     },
   },
   follow: {
@@ -391,7 +392,7 @@ export const RESULTS = {
     rows: {
       '`bin/strata backup`, 836 MB': ['76 MB in 10 s; later backups 1 s'],
       'API request, metadata in Postgres': ['About 3 × the time with SQLite'],
-      '`npm test`; `npm run test:all`': ['5 min 53 s; 66 min'],
+      '`npm test`': ['7 min 17 s'],
     },
     details: {
       '`--only masks-large-refresh`, 120,000 of 2 million rows': ['32 s on a busy machine'],
