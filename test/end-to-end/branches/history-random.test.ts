@@ -10,6 +10,7 @@ import { branchParams } from '../../../src/api/v2/client-helpers.ts';
 import type { NamedCells } from '../../../src/api/v2/diffs.ts';
 import type { ListedCommit } from '../../../src/api/v2/history/commits.ts';
 import { readTime } from '../../../src/base/time-parser.ts';
+import { formatLsn, parseLsn } from '../../../src/postgres/lsn.ts';
 import { rounds } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { request } from '../follow/followed-platform.ts';
@@ -216,7 +217,8 @@ function decode(lines: readonly { lsn: string; data: string }[]): Decoded[] {
     const [, table = '', action, rest = ''] = /^table public\.(items|events)[^:]*: (\w+): (.*)$/s.exec(data) ?? [];
     if (data.startsWith('BEGIN')) open = { counts: new Map(), rows: new Map(), truncates: false };
     if (data.startsWith('COMMIT') && (open.truncates || open.counts.size > 0)) {
-      commits.push({ ...open, lsn, xid: Number(data.split(' ')[1]) });
+      // Postgres 19 pads an LSN with zeros.
+      commits.push({ ...open, lsn: formatLsn(parseLsn(lsn)), xid: Number(data.split(' ')[1]) });
     }
     if (action === 'TRUNCATE') {
       open.truncates = true;
