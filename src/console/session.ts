@@ -1,11 +1,15 @@
 /** The console's session: an API key in `localStorage`, which only this origin can read. */
 import type { Session, SignInBody, SignInPath, SignInResponse } from '../api/access/sign-in.ts';
+import { SavedDrafts } from './saved-drafts.ts';
 
 const KEY = 'strata-key';
 /** The page to return to after single sign-on, in `sessionStorage`. */
 const RETURN_TO = 'strata-return-to';
 
 let key = localStorage.getItem(KEY) ?? undefined;
+
+/** Reads the stored key, because the user can sign out in another tab. */
+export const rulesDrafts = new SavedDrafts(localStorage, () => localStorage.getItem(KEY) !== null);
 
 export function currentKey(): string | undefined {
   return key;
@@ -14,6 +18,7 @@ export function currentKey(): string | undefined {
 export function forgetKey(): void {
   localStorage.removeItem(KEY);
   key = undefined;
+  rulesDrafts.removeAll();
 }
 
 export function keepSession(session: Session): void {

@@ -15,6 +15,7 @@ import { download } from '../parts/download.ts';
 import { TextField } from '../parts/field.tsx';
 import { RunningJobs } from '../parts/jobs.tsx';
 import { Failure } from '../parts/notice.tsx';
+import { rulesDrafts } from '../session.ts';
 import { IntervalChoice, intervalWord } from './refresh-schedule.tsx';
 import { type ReviewedColumn, RULES_FILE, type RulesReview } from './rules-review.ts';
 
@@ -119,7 +120,10 @@ export function useRulesUse(source: Branch, masked: Branch | undefined, review: 
         refresh_interval_seconds: asked.seconds,
         endpoints: [{ type: 'read_only' as const }],
       };
-      return api.request('POST /projects/:project/masked_branches', { project, body });
+      const { text } = review;
+      const outcome = await api.request('POST /projects/:project/masked_branches', { project, body });
+      rulesDrafts.end(source.id, text);
+      return outcome;
     },
   });
   const verb = masked === undefined ? 'Create masked branch' : `Refresh ${masked.name}`;

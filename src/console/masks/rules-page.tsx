@@ -19,6 +19,7 @@ import { TextField } from '../parts/field.tsx';
 import { FileText } from '../parts/file-text.tsx';
 import { useMasking } from '../parts/masking.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
+import { rulesDrafts } from '../session.ts';
 import { ColumnReview } from './column-review.tsx';
 import { DownloadRules, useRulesCheck, useRulesUse } from './rules-actions.tsx';
 import { type ReviewedColumn, RULES_FILE, RulesReview } from './rules-review.ts';
@@ -56,8 +57,8 @@ interface RulesProps {
 
 function Rules({ source, masked }: RulesProps) {
   // The rules of an existing branch always start from the user's file, because a saved draft could be older than it.
-  const storageKey = masked === undefined ? `strata-rules-${source.id}` : undefined;
-  const [text, setText] = useState(() => (storageKey && localStorage.getItem(storageKey)) ?? '');
+  const [text, setText] = useState(() => (masked === undefined ? rulesDrafts.load(source.id) : ''));
+  const [isResumed, setIsResumed] = useState(text !== '');
   const [reference, setReference] = useState('');
   const draft = useMutation({
     mutationFn: async (given: { readonly text: string; readonly reference: string }) => {
@@ -72,18 +73,34 @@ function Rules({ source, masked }: RulesProps) {
   const review = draft.data;
   const submit = (event: Event) => {
     event.preventDefault();
-    if (!draft.isPending) draft.mutate({ text, reference });
+    if (draft.isPending) return;
+    setIsResumed(false);
+    draft.mutate({ text, reference });
   };
   const edit = () => {
     setText(review!.text);
     setReference('');
     draft.reset();
   };
+  const discard = () => {
+    rulesDrafts.end(source.id, review?.text ?? rulesDrafts.load(source.id));
+    setIsResumed(false);
+    setText('');
+    draft.reset();
+  };
   const named = reference.trim() === '' ? [] : ['--reference', reference.trim()];
   return (
     <div class="page wide">
       <h1>Masking rules {masked === undefined ? `for ${source.name}` : `of ${masked.name}`}</h1>
-      {review !== undefined && <Review {...{ source, masked, review, storageKey }} onEdit={edit} />}
+      {isResumed && (
+        <p class="caution" role="note">
+          You are continuing a draft that this browser saved earlier. It lacks any rule changes made elsewhere.{' '}
+          <button type="button" class="small" onClick={discard}>
+            Discard the draft
+          </button>
+        </p>
+      )}
+      {review !== undefined && <Review {...{ source, masked, review }} onEdit={edit} />}
       {review === undefined && (
         <form class="rules-start" onSubmit={submit}>
           <p>
@@ -123,14 +140,13 @@ function Rules({ source, masked }: RulesProps) {
 
 interface ReviewProps extends RulesProps {
   readonly review: RulesReview;
-  readonly storageKey: string | undefined;
   readonly onEdit: () => void;
 }
 
-function Review({ source, masked, review, storageKey, onEdit }: ReviewProps) {
+function Review({ source, masked, review, onEdit }: ReviewProps) {
   const [revision, setRevision] = useState(0);
   const [wanted, setWanted] = useState<{ readonly column: ReviewedColumn }>();
-  const isUnsaved = useSavedDraft(review, storageKey, revision);
+  const isUnsaved = useSavedDraft(review, masked === undefined ? source.id : undefined, revision);
   const check = useRulesCheck(source, review, revision, (column) => setWanted({ column }));
   const use = useRulesUse(source, masked, review, check.dismiss);
   const doubtCount = review.doubtful.length;
@@ -157,11 +173,11 @@ function Review({ source, masked, review, storageKey, onEdit }: ReviewProps) {
 }
 
 /** Keeps the draft in the browser, so that a review survives a reload. Returns true if that has failed. */
-function useSavedDraft(review: RulesReview, storageKey: string | undefined, revision: number): boolean {
+function useSavedDraft(review: RulesReview, sourceId: string | undefined, revision: number): boolean {
   const [hasFailed, setHasFailed] = useState(false);
   const save = () => {
     try {
-      if (storageKey !== undefined) localStorage.setItem(storageKey, review.text);
+      if (sourceId !== undefined) rulesDrafts.save(sourceId, review.text);
       setHasFailed(false);
     } catch {
       setHasFailed(true);

@@ -3,6 +3,7 @@ import { test } from 'node:test';
 import { RulesFile } from '../../api/client/rules-file.ts';
 import { parseRules } from '../../api/masks/rules-document.ts';
 import type { SuggestedColumn, SuggestedTable } from '../../api/masks/suggestions.ts';
+import { SavedDrafts } from '../saved-drafts.ts';
 import { RulesReview } from './rules-review.ts';
 
 const COLUMNS: readonly SuggestedColumn[] = [
@@ -78,4 +79,29 @@ test('an empty table has no marks, and gets its rules and marks when it is copie
   review.setEmpty(sessions, false);
   assert.equal(review.ruleOf(find(review, 'sessions.id')), 'hash');
   assertConsistent(review);
+});
+
+test('a closing page does not save a draft again after it has ended, or after sign-out', () => {
+  const items = new Map([['other', 'kept']]);
+  const store = {
+    getItem: (key: string) => items.get(key) ?? null,
+    setItem: (key: string, text: string) => void items.set(key, text),
+    removeItem: (key: string) => void items.delete(key),
+    key: (index: number) => [...items.keys()][index] ?? null,
+    get length() {
+      return items.size;
+    },
+  };
+  let isSignedIn = true;
+  const drafts = new SavedDrafts(store, () => isSignedIn);
+  drafts.save('main', 'applied');
+  drafts.end('main', 'applied');
+  drafts.save('main', 'applied');
+  assert.equal(drafts.load('main'), '');
+  drafts.save('main', 'edited');
+  assert.equal(drafts.load('main'), 'edited');
+  isSignedIn = false;
+  drafts.removeAll();
+  drafts.save('main', 'edited');
+  assert.deepEqual([...items.keys()], ['other']);
 });
