@@ -12,6 +12,7 @@ import { RunningJobs, useOperations } from '../parts/jobs.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
 
 const DIRECTORY_KEY = 'strata-backup-directory';
+const ENCRYPT_KEY = 'strata-backup-encrypt';
 
 export function BackupsPage() {
   const mayStart = useAccess().can('platform.manage');
@@ -73,13 +74,14 @@ function BackupDialog({
   readonly onClose: () => void;
 }) {
   const [typed, setTyped] = useState(() => localStorage.getItem(DIRECTORY_KEY) ?? '');
-  const [encrypt, setEncrypt] = useState(false);
+  const [encrypt, setEncrypt] = useState(() => localStorage.getItem(ENCRYPT_KEY) === 'true');
   const directory = typed.trim();
   const start = async () => {
     if (!directory.startsWith('/'))
       throw new Error(`Enter an absolute path such as /mnt/backups/strata, not “${directory}”.`);
     onStarted((await api.request('POST /backups', { body: { backup: { directory, encrypt } } })).backup.id);
     localStorage.setItem(DIRECTORY_KEY, directory);
+    localStorage.setItem(ENCRYPT_KEY, String(encrypt));
   };
   return (
     <Dialog

@@ -6,9 +6,10 @@ import type { ScheduleItem } from '../../api/v2/snapshots.ts';
 import { api } from '../api.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
+import { formOf, itemOf, optionsOf, type ScheduleForm } from './schedule-form.ts';
 
 const DAY_SECONDS = 86_400;
-const FREQUENCIES = { never: 'Never', hourly: 'Every hour', daily: 'Every day', weekly: 'Every Monday' } as const;
+const WEEKDAYS = ['Sunday', 'Monday', 'Tuesday', 'Wednesday', 'Thursday', 'Friday', 'Saturday'];
 const HOURS = Array.from({ length: 24 }, (_, hour) => [String(hour), `${hour}:00`] as const);
 
 export function describeSchedule(schedule: readonly ScheduleItem[]): string {
@@ -31,33 +32,32 @@ interface ScheduleDialogProps {
 }
 
 export function ScheduleDialog({ branch, schedule, onClose }: ScheduleDialogProps) {
-  const [frequency, setFrequency] = useState<keyof typeof FREQUENCIES>('daily');
-  const [hour, setHour] = useState(String(schedule[0]?.hour ?? 3));
-  const [days, setDays] = useState(String(Math.ceil((schedule[0]?.retention_seconds ?? 0) / DAY_SECONDS) || ''));
-  const hasHour = frequency === 'daily' || frequency === 'weekly';
-  const kept = days.trim();
+  const [before] = schedule;
+  const [form, setForm] = useState(() => formOf(before));
+  const item = itemOf(form, before);
   const save = async () => {
-    if (frequency !== 'never' && !/^([1-9]\d{0,4})?$/.test(kept)) {
-      throw new Error(`The number of days must be a whole number such as 7, not “${kept}”.`);
+    if (Number.isNaN(item?.retention_seconds)) {
+      throw new Error(`Enter whole days such as 7, or hours such as 36h, not “${form.kept.trim()}”.`);
     }
-    const timing = {
-      ...(hasHour && { hour: Number(hour) }),
-      ...(frequency === 'weekly' && { day: 1 }),
-      ...(kept !== '' && { retention_seconds: Number(kept) * DAY_SECONDS }),
-    };
-    const body = { schedule: frequency === 'never' ? [] : [{ frequency, ...timing }] };
+    const body = { schedule: item === undefined ? [] : [item] };
     await api.request('PUT /projects/:project/branches/:branch/backup_schedule', { ...branchParams(branch), body });
   };
-  const words = [
-    ...['--every', frequency, ...(frequency === 'weekly' ? ['--day', '1'] : [])],
-    ...(hasHour ? ['--hour', hour] : []),
-    ...(kept === '' ? [] : ['--keep', `${kept}d`]),
-  ];
+  const [weekly, monthly, yearly] = (['weekly', 'monthly', 'yearly'] as const).map((frequency) =>
+    itemOf({ ...form, frequency }, before)!,
+  );
+  const frequencies: Record<ScheduleForm['frequency'], string> = {
+    never: 'Never',
+    hourly: 'Every hour',
+    daily: 'Every day',
+    weekly: `Every ${WEEKDAYS[weekly!.day! % WEEKDAYS.length]}`,
+    monthly: `Monthly, on day ${monthly!.day}`,
+    yearly: `Yearly, on day ${yearly!.day} of month ${yearly!.month}`,
+  };
   return (
     <Dialog
       title={`Automatic snapshots of ${branch.name}`}
       verb="Save"
-      command={['snapshots', 'schedule', '--branch', branch.name, ...(frequency === 'never' ? ['--never'] : words)]}
+      command={['snapshots', 'schedule', '--branch', branch.name, ...optionsOf(item)]}
       onConfirm={save}
       onClose={onClose}
     >
@@ -65,14 +65,27 @@ export function ScheduleDialog({ branch, schedule, onClose }: ScheduleDialogProp
       <div class="toolbar">
         <Choice
           label="Frequency"
-          value={frequency}
-          options={Object.entries(FREQUENCIES)}
-          onChange={(value) => setFrequency(value as typeof frequency)}
+          value={form.frequency}
+          options={Object.entries(frequencies)}
+          onChange={(value) => setForm({ ...form, frequency: value as ScheduleForm['frequency'] })}
         />
-        {hasHour && <Choice label="Time (UTC)" value={hour} options={HOURS} onChange={setHour} />}
+        {item?.hour !== undefined && (
+          <Choice
+            label="Time (UTC)"
+            value={String(form.hour)}
+            options={HOURS}
+            onChange={(hour) => setForm({ ...form, hour: Number(hour) })}
+          />
+        )}
       </div>
-      {frequency !== 'never' && (
-        <TextField label="Days to keep each snapshot" value={days} onChange={setDays} placeholder="Until deleted" />
+      {item !== undefined && (
+        <TextField
+          label="Days to keep each snapshot"
+          value={form.kept}
+          onChange={(kept) => setForm({ ...form, kept })}
+          placeholder="Until deleted"
+          hint="Or hours, such as 36h."
+        />
       )}
     </Dialog>
   );
