@@ -2,10 +2,13 @@ import { useState } from 'preact/hooks';
 import { Dialog } from '../parts/dialog.tsx';
 import { runSql } from '../sql/run-sql.ts';
 import type { TableDetails } from './catalog.ts';
-import { type TableName, updateRow } from './rows-query.ts';
+import { type TableName, updateRow, updateRowText } from './rows-query.ts';
+import { ValueInput } from './value-input.tsx';
 
 interface EditRowProps {
   readonly connectionString: string;
+  /** The words of the `strata psql` command for the same database. */
+  readonly psql: readonly string[];
   readonly table: TableName;
   readonly details: TableDetails;
   /** The row's values, by column name. */
@@ -14,12 +17,14 @@ interface EditRowProps {
   readonly onClose: () => void;
 }
 
-export function EditRow({ connectionString, table, details, row, onSaved, onClose }: EditRowProps) {
+export function EditRow({ connectionString, psql, table, details, row, onSaved, onClose }: EditRowProps) {
   const [values, setValues] = useState(row);
+  const after = Object.fromEntries(Object.entries(values).filter(([name, value]) => value !== row[name]));
+  const key = Object.fromEntries(details.key.map((name) => [name, row[name] ?? null]));
+  const isChanged = Object.keys(after).length > 0;
+  const command = isChanged ? [...psql, updateRowText(table, key, row, after)] : undefined;
   const save = async () => {
-    const after = Object.fromEntries(Object.entries(values).filter(([name, value]) => value !== row[name]));
-    if (Object.keys(after).length === 0) return;
-    const key = Object.fromEntries(details.key.map((name) => [name, row[name] ?? null]));
+    if (!isChanged) return;
     const [result] = await runSql(connectionString, [updateRow(table, key, row, after)]);
     if (result!.rowCount !== 1) {
       throw new Error(
@@ -30,18 +35,17 @@ export function EditRow({ connectionString, table, details, row, onSaved, onClos
     onSaved();
   };
   return (
-    <Dialog title={`Edit row in ${table.name}`} verb="Save" onConfirm={save} onClose={onClose}>
+    <Dialog title={`Edit row in ${table.name}`} verb="Save" onConfirm={save} {...{ command, onClose }}>
       {details.columns.map(({ name, type, isRequired }) => (
         <div key={name} class="value">
           <label class="field">
             <span>
               {name} <span class="quiet">{type}</span>
             </span>
-            <textarea
-              rows={1}
+            <ValueInput
               value={values[name] ?? ''}
               placeholder={values[name] === null ? 'NULL' : ''}
-              onInput={(event) => setValues({ ...values, [name]: event.currentTarget.value })}
+              onChange={(text) => setValues({ ...values, [name]: text })}
             />
           </label>
           {!isRequired && (

@@ -4,6 +4,7 @@ import { Dialog } from '../parts/dialog.tsx';
 import { runSql } from '../sql/run-sql.ts';
 import type { TableDetails } from './catalog.ts';
 import { insertRow, insertRowText, type TableName } from './rows-query.ts';
+import { ValueInput } from './value-input.tsx';
 
 interface InsertRowProps {
   readonly connectionString: string;
@@ -43,11 +44,10 @@ export function InsertRow({ connectionString, psql, table, details, onSaved, onC
               <span>
                 {name} <span class="quiet">{type}</span>
               </span>
-              <textarea
-                rows={1}
+              <ValueInput
                 value={value ?? ''}
                 placeholder={value === undefined ? 'DEFAULT' : value === null ? 'NULL' : 'Empty text'}
-                onInput={(event) => set(name, event.currentTarget.value)}
+                onChange={(text) => set(name, text)}
               />
             </label>
             <span class="buttons">

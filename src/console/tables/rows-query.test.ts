@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { selectRows, updateRow } from './rows-query.ts';
+import { selectRows, updateRow, updateRowText } from './rows-query.ts';
 
 const table = { schema: 'public', name: 'my "orders"' };
 
@@ -25,4 +25,8 @@ test('updateRow matches the row by its key and by the old values of the changed 
       'AND "note"::text IS NOT DISTINCT FROM $3::text',
     params: ['new', '1', null],
   });
+  assert.equal(
+    updateRowText({ schema: 's', name: 't' }, { id: '1' }, { a: null }, { a: "it's $1" }),
+    `UPDATE "s"."t" SET "a" = 'it''s $1' WHERE "id" = '1' AND "a"::text IS NOT DISTINCT FROM NULL::text`,
+  );
 });

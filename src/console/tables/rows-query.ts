@@ -47,15 +47,20 @@ export function selectRows(table: TableName, keys: readonly string[], { filter, 
   };
 }
 
+type Row = Readonly<Record<string, string | null>>;
+
 /** Builds an UPDATE that matches no row if one of the edited values was changed concurrently. */
-export function updateRow(
-  table: TableName,
-  key: Readonly<Record<string, string | null>>,
-  before: Readonly<Record<string, string | null>>,
-  after: Readonly<Record<string, string | null>>,
-): Statement {
+export function updateRow(table: TableName, key: Row, before: Row, after: Row): Statement {
   const params: (string | null)[] = [];
-  const place = (value: string | null) => `$${params.push(value)}`;
+  return { query: updateOf(table, key, before, after, (value) => `$${params.push(value)}`), params };
+}
+
+/** Returns the same statement with literals, for display. */
+export function updateRowText(table: TableName, key: Row, before: Row, after: Row): string {
+  return updateOf(table, key, before, after, literalOf);
+}
+
+function updateOf(table: TableName, key: Row, before: Row, after: Row, place: typeof literalOf): string {
   const changes = Object.entries(after).map(([column, value]) => `${quoteIdentifier(column)} = ${place(value)}`);
   const conditions = [
     ...Object.entries(key).map(([column, value]) => `${quoteIdentifier(column)} = ${place(value)}`),
@@ -63,7 +68,7 @@ export function updateRow(
       (column) => `${quoteIdentifier(column)}::text IS NOT DISTINCT FROM ${place(before[column] ?? null)}::text`,
     ),
   ];
-  return { query: `UPDATE ${qualified(table)} SET ${changes.join(', ')} WHERE ${conditions.join(' AND ')}`, params };
+  return `UPDATE ${qualified(table)} SET ${changes.join(', ')} WHERE ${conditions.join(' AND ')}`;
 }
 
 type Values = ReadonlyMap<string, string | null>;
@@ -83,8 +88,11 @@ export function insertRow(table: TableName, values: Values): Statement {
 
 /** Returns the same statement with literals, for display. */
 export function insertRowText(table: TableName, values: Values): string {
-  const literals = [...values.values()].map((value) => (value === null ? 'NULL' : `'${value.replaceAll("'", "''")}'`));
-  return insertOf(table, values, literals);
+  return insertOf(table, values, [...values.values()].map(literalOf));
+}
+
+function literalOf(value: string | null): string {
+  return value === null ? 'NULL' : `'${value.replaceAll("'", "''")}'`;
 }
 
 function insertOf(table: TableName, values: Values, expressions: readonly string[]): string {

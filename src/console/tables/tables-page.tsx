@@ -19,7 +19,7 @@ import { runSql } from '../sql/run-sql.ts';
 import { readDetails, readTables, type TableSummary } from './catalog.ts';
 import { EditRow } from './edit-row.tsx';
 import { InsertRow } from './insert-row.tsx';
-import { type Comparison, COMPARISONS, type RowsView, selectRows } from './rows-query.ts';
+import { type Comparison, COMPARISONS, qualified, type RowsView, selectRows } from './rows-query.ts';
 
 const ROWS_AT_FIRST = 100;
 
@@ -53,9 +53,7 @@ export function TablesPage({
       </div>
       {lock.view}
       {target.branch !== undefined && target.database !== undefined && (
-        <Command
-          words={[...psql, table === undefined ? String.raw`\dt+` : String.raw`\d+ ${table.schema}.${table.name}`]}
-        />
+        <Command words={[...psql, table === undefined ? String.raw`\dt+` : String.raw`\d+ ${qualified(table)}`]} />
       )}
       {isSharded && (
         <p class="quiet">
@@ -256,7 +254,7 @@ function TableRows({ table, branch, database, connectionString, psql, isSharded,
       )}
       {row !== undefined && (
         <EditRow
-          {...{ connectionString, table, details }}
+          {...{ connectionString, psql, table, details }}
           row={Object.fromEntries(details.columns.map((column, index) => [column.name, row[index] ?? null]))}
           onSaved={() => void rows.refetch()}
           onClose={() => setEdited(undefined)}
