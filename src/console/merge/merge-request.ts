@@ -112,7 +112,7 @@ export async function findSourceChange(
 export function commandOf(
   { source, target, isUndo, isSchemaOnly, request }: Review,
   { database, prefer, rules = {}, isFastForward }: Choices,
-  { source_lsn: sourceLsn, review_id: reviewId }: ReviewAnswer,
+  { source_lsn: sourceLsn, review_id: reviewId, needs_confirmation: needsConfirmation }: ReviewAnswer,
 ): string[] {
   const chosen = [
     ...(database === undefined ? [] : ['--database', database]),
@@ -120,7 +120,8 @@ export function commandOf(
     ...Object.entries(rules).flatMap(([column, rule]) => ['--rule', `${column}=${rule}`]),
   ];
   if (request !== undefined) {
-    const [verb, options] = reviewId === undefined ? ['review', chosen] : ['approve', ['--review', reviewId]];
+    const approval = ['--review', reviewId ?? '', ...(needsConfirmation === true ? ['--confirm-unverified'] : [])];
+    const [verb, options] = reviewId === undefined ? ['review', chosen] : ['approve', approval];
     return ['merge-requests', verb, String(request.number), ...options];
   }
   return [

@@ -1,6 +1,6 @@
 /** Rehearses and approves the script of a merge request. It is the author's code, so it runs only on a click. */
 import { useMutation } from '@tanstack/preact-query';
-import { useState } from 'preact/hooks';
+import { useEffect, useRef, useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { MergeRequest, ReviewAnswer } from '../../api/v2/merges.ts';
 import { DEFAULT_LOCK_TIMEOUT_MS } from '../../api/v2/rehearsal/scripts.ts';
@@ -25,11 +25,15 @@ export function ScriptReview({ request, target }: ScriptReviewProps) {
   const path = { project: target.project_id, request: String(request.number) };
   const [interrupted, setInterrupted] = useState<'repeat' | 'skip'>();
   const [isAsking, setIsAsking] = useState(false);
+  // The server stops a rehearsal when its request is aborted.
+  const running = useRef<AbortController>();
+  useEffect(() => () => running.current?.abort(), []);
   const rehearsal = useMutation({
-    mutationFn: () =>
+    mutationFn: (signal: AbortSignal) =>
       api.request('POST /projects/:project/merge_requests/:request/review', {
         ...path,
         body: { merge: { rows: LISTED_ROWS, interrupted } },
+        signal,
       }),
   });
   const reviewed = rehearsal.data?.merge_request;
@@ -51,20 +55,22 @@ export function ScriptReview({ request, target }: ScriptReviewProps) {
   };
   const rehearse = () => {
     approval.reset();
-    rehearsal.mutate();
+    running.current = new AbortController();
+    rehearsal.mutate(running.current.signal);
   };
   if (request.status !== 'open' && request.status !== 'merging') {
     return approval.data === undefined ? null : <Notes answer={approval.data} />;
   }
   const isRunning = approval.isPending || request.status === 'merging';
-  const isBusy = isRunning || rehearsal.isPending;
+  const isCancelled = rehearsal.isError && rehearsal.variables.aborted;
   const doubtful = isRunning ? undefined : request.script?.run?.interrupted_statement;
   const needsChoice = doubtful !== undefined && interrupted === undefined;
-  const error = rehearsal.error ?? approval.error;
+  const error = isCancelled ? null : (rehearsal.error ?? approval.error);
   const status = (): string => {
     if (isRunning) return 'Approving…';
     if (rehearsal.isPending) return `Running the script on a restricted copy of ${target.name}…`;
     if (needsChoice) return `Check what statement ${doubtful} has done on ${target.name} first.`;
+    if (isCancelled) return 'The rehearsal was cancelled.';
     if (isOutdated) return 'The rehearsal is outdated.';
     if (answer === undefined) return `Read the script, then rehearse it on a restricted copy of ${target.name}.`;
     return reviewId === undefined ? 'The rehearsal failed.' : 'The rehearsal passed.';
@@ -81,11 +87,16 @@ export function ScriptReview({ request, target }: ScriptReviewProps) {
       <Command
         words={['merge-requests', 'review', path.request, ...(interrupted ? ['--interrupted', interrupted] : [])]}
       />
-      <fieldset class="findings actions" disabled={isBusy}>
+      <fieldset class="findings actions" disabled={isRunning}>
         {error !== null && <Failure error={error} />}
         <div class="buttons">
           <span role="status">{status()}</span>
-          {doubtful !== undefined && (
+          {rehearsal.isPending && (
+            <button type="button" onClick={() => running.current?.abort()}>
+              Cancel rehearsal
+            </button>
+          )}
+          {doubtful !== undefined && !rehearsal.isPending && (
             <Choice
               label={`Statement ${doubtful}`}
               value={interrupted ?? ''}
@@ -97,7 +108,12 @@ export function ScriptReview({ request, target }: ScriptReviewProps) {
               onChange={(choice) => choose((choice || undefined) as typeof interrupted)}
             />
           )}
-          <button type="button" class={reviewId ? '' : 'primary'} disabled={needsChoice} onClick={rehearse}>
+          <button
+            type="button"
+            class={reviewId ? '' : 'primary'}
+            disabled={needsChoice || rehearsal.isPending}
+            onClick={rehearse}
+          >
             Rehearse
           </button>
           <button
@@ -130,7 +146,14 @@ interface ApproveDialogProps extends ScriptReviewProps {
 function ApproveDialog({ request, target, answer, onApprove, onClose }: ApproveDialogProps) {
   const [timeoutMs, setTimeoutMs] = useState(DEFAULT_LOCK_TIMEOUT_MS);
   const runs = target.follow_method === undefined;
-  const words = ['merge-requests', 'approve', String(request.number), '--review', answer.review_id!];
+  const words = [
+    'merge-requests',
+    'approve',
+    String(request.number),
+    '--review',
+    answer.review_id!,
+    ...(answer.needs_confirmation === true ? ['--confirm-unverified'] : []),
+  ];
   return (
     <Dialog
       title={runs ? `Run the script on ${target.name}?` : `Approve the script for ${target.name}?`}
