@@ -9,6 +9,7 @@ import { api } from '../api.ts';
 import { formatMoment } from '../format.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { TextField } from '../parts/field.tsx';
+import { RunningJobs } from '../parts/jobs.tsx';
 import { useRestrictedRows } from '../parts/restricted-rows.tsx';
 import { CreateBranch, pointOf } from './create-branch.tsx';
 import { descendantsOf } from './tree-layout.ts';
@@ -141,6 +142,7 @@ function ResetSchema({ branch, branches, onClose }: ActionProps) {
         Replace the schema and rows of {branch.name} with the current schema of {source?.name ?? 'its source'}. Open
         connections are closed. The current state is saved as a backup branch.
       </p>
+      <RunningJobs matches={(job) => job.branch_id === branch.id && job.kind === 'schema_reset'} />
     </Dialog>
   );
 }

@@ -9,11 +9,11 @@ import { useAccess } from '../access.ts';
 import { api, queries } from '../api.ts';
 import { formatMoment } from '../format.ts';
 import { branchOptions } from '../parts/branch-database.tsx';
-import { suggestedBase } from '../parts/branches.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
 import { RunningJobs } from '../parts/jobs.tsx';
 import { useRestrictedRows } from '../parts/restricted-rows.tsx';
+import { isOpenToDevelopers, suggestedBase } from './suggested-base.ts';
 
 const CONTENTS = {
   rows: 'Schema and rows',
@@ -32,6 +32,8 @@ interface CreateBranchProps extends Point {
   /** The parent. */
   readonly branch: Branch;
   readonly parentChoice?: ComponentChildren;
+  /** The contents that are selected until the user chooses. */
+  readonly preferred?: Contents;
   readonly onClose: () => void;
 }
 
@@ -41,9 +43,9 @@ interface NewBranchProps extends Pick<CreateBranchProps, 'project' | 'onClose'> 
 
 /** Like `CreateBranch`, but it suggests a parent, and lets the user choose another. */
 export function NewBranch({ project, branches, onClose }: NewBranchProps) {
-  const { canOnBranch } = useAccess();
+  const sandboxId = useAccess().principal?.sandbox_branch_id;
   const [parent, setParent] = useState(
-    () => suggestedBase(project, branches, (each) => canOnBranch('branch.copy', each)) ?? branches[0]!,
+    () => branches.find(({ id }) => id === sandboxId) ?? suggestedBase(project, branches) ?? branches[0]!,
   );
   const parentChoice = (
     <p>
@@ -55,11 +57,12 @@ export function NewBranch({ project, branches, onClose }: NewBranchProps) {
       />
     </p>
   );
-  return <CreateBranch {...{ project, parentChoice, onClose }} branch={parent} momentMs={undefined} />;
+  const preferred = isOpenToDevelopers(project, parent) ? 'rows' : 'schema';
+  return <CreateBranch {...{ project, parentChoice, preferred, onClose }} branch={parent} momentMs={undefined} />;
 }
 
 export function CreateBranch(props: CreateBranchProps) {
-  const { project, branch, momentMs, lsn, parentChoice, onClose } = props;
+  const { project, branch, momentMs, lsn, parentChoice, preferred, onClose } = props;
   const [, navigate] = useLocation();
   const [name, setName] = useState('');
   const at = pointOf(props);
@@ -76,11 +79,11 @@ export function CreateBranch(props: CreateBranchProps) {
     (each) => ({ rows: mayCopy, schema: true, masked: mayMask })[each],
   );
   const [wanted, setWanted] = useState<Contents>();
-  const contents = offered.find((each) => each === wanted) ?? offered[0]!;
+  const contents = offered.find((each) => each === (wanted ?? preferred)) ?? offered[0]!;
   const isSchemaOnly = contents === 'schema';
   const isApart = wantsApart && allows(branch, 'disjoint_sequences') && !isSchemaOnly;
   const restrictedRows = useRestrictedRows(isSchemaOnly ? undefined : branch, undefined);
-  const create = async () => {
+  const create = async (closed: AbortSignal) => {
     const { branch: created } = await api.request('POST /projects/:project/branches', {
       project: project.id,
       body: {
@@ -95,7 +98,7 @@ export function CreateBranch(props: CreateBranchProps) {
       },
     });
     await queries.invalidateQueries({ queryKey: ['api'] });
-    navigate(`/${project.id}/branches/${created.id}`);
+    if (!closed.aborted) navigate(`/${project.id}/branches/${created.id}`);
   };
   const words = ['branches', 'create', ...(name === '' ? [] : ['--name', name]), '--parent', branch.name];
   const title = `Create branch from ${branch.name}`;

@@ -114,9 +114,13 @@ function CutoverDialog({ follow, onEnded, onClose }: EndingProps) {
     onEnded(result);
   };
   const isAccepted = notes.every((note) => accepted.includes(note));
-  const command = ['follow', 'cutover', name, ...(checksums ? [] : ['--no-checksums'])];
+  const command = [
+    ...['follow', 'cutover', name, ...(checksums ? [] : ['--no-checksums'])],
+    ...(passwords.trim() === '' ? [] : ['--passwords', 'FILE']),
+    ...(notes.length > 0 && isAccepted ? ['--accept-notes'] : []),
+  ];
   return (
-    <Dialog title={`Cut over to ${name}`} verb="Cut over" command={command} onConfirm={cutOver} onClose={onClose}>
+    <Dialog title={`Cut over to ${name}`} verb="Cut over" isCancellable onConfirm={cutOver} {...{ command, onClose }}>
       <p>
         Stop the application when this dialog asks you to. The branch then becomes writable, and later writes to{' '}
         {source} will not arrive.

@@ -44,13 +44,24 @@ const OF_PROJECT = new Set([
   'snapshots',
 ]);
 
-export function Command({ words }: { readonly words: readonly string[] }) {
+interface CommandProps {
+  readonly words: readonly string[];
+  /** A second command, which runs if the first succeeds. */
+  readonly next?: readonly string[];
+}
+
+export function Command({ words, next }: CommandProps) {
   const project = useContext(ProjectOfCommands);
+  const commands = next === undefined ? [words] : [words, next];
+  return <ShellCommand text={commands.map((each) => commandLine(each, project)).join(' && ')} />;
+}
+
+function commandLine(words: readonly string[], project: string | undefined): string {
   const isNamed = project === undefined || !OF_PROJECT.has(words[0] ?? '');
   // Insert `--project` before `--`, because the later arguments belong to psql.
   const end = words.includes('--') ? words.indexOf('--') : words.length;
   const all = isNamed ? words : [...words.slice(0, end), '--project', project, ...words.slice(end)];
-  return <ShellCommand text={['strata', ...all].map(quoteForShell).join(' ')} />;
+  return ['strata', ...all].map(quoteForShell).join(' ');
 }
 
 export function ShellCommand({ text }: { readonly text: string }) {

@@ -10,36 +10,48 @@ export interface DialogProps {
   readonly verb: string;
   readonly isDangerous?: boolean;
   readonly command?: readonly string[];
+  /** A second command, if the CLI needs two. */
+  readonly nextCommand?: readonly string[];
+  /** True if closing the dialog cancels the running action. Otherwise, the action continues. */
+  readonly isCancellable?: boolean;
   readonly children?: ComponentChildren;
-  readonly onConfirm: () => Promise<unknown>;
+  /** `closed` is aborted when the user closes the dialog. The action must then not open a page or a dialog. */
+  readonly onConfirm: (closed: AbortSignal) => Promise<unknown>;
   readonly onClose: () => void;
 }
 
-export function Dialog({ title, verb, isDangerous, command, children, onConfirm, onClose }: DialogProps) {
+export function Dialog(props: DialogProps) {
+  const { title, verb, isDangerous, command, nextCommand, isCancellable, children, onConfirm, onClose } = props;
   const ref = useModal();
+  const [closing] = useState(() => new AbortController());
   const [isBusy, setIsBusy] = useState(false);
   const [error, setError] = useState<unknown>();
   const confirm = async (event: Event) => {
     event.preventDefault();
+    if (isBusy) return;
     setIsBusy(true);
     try {
-      await onConfirm();
-      onClose();
+      await onConfirm(closing.signal);
+      if (!closing.signal.aborted) onClose();
     } catch (thrown) {
       setError(thrown);
       setIsBusy(false);
     }
   };
+  const dismiss = () => {
+    closing.abort();
+    onClose();
+  };
   return (
-    <dialog ref={ref} onClose={onClose} aria-labelledby="dialog-title">
+    <dialog ref={ref} onClose={dismiss} aria-labelledby="dialog-title">
       <form onSubmit={(event) => void confirm(event)} onInput={() => setError(undefined)}>
         <h2 id="dialog-title">{title}</h2>
         {children}
-        {command !== undefined && <Command words={command} />}
+        {command !== undefined && <Command words={command} next={nextCommand} />}
         {error !== undefined && <Failure error={error} />}
         <div class="buttons">
           <button type="button" onClick={() => ref.current?.close()}>
-            Cancel
+            {isBusy && !isCancellable ? 'Run in background' : 'Cancel'}
           </button>
           <button type="submit" class={isDangerous ? 'danger' : 'primary'} disabled={isBusy}>
             {isBusy ? 'Working…' : verb}

@@ -43,9 +43,9 @@ function SourceDialog({ onChecked, onClose }: SourceDialogProps) {
   const namesIn = (text: string) => text.split(',').flatMap((each) => each.trim() || []);
   const exclude = Object.fromEntries(EXCLUSIONS.map(([kind]) => [kind, namesIn(excluded[kind])]));
   const asked = { connection_string: connectionString, exclude, ...(method && { method }) };
-  const runCheck = async () => {
+  const runCheck = async (signal: AbortSignal) => {
     setFailed(undefined);
-    const { check } = await api.request('POST /follows/check', { body: { follow: asked } });
+    const { check } = await api.request('POST /follows/check', { body: { follow: asked }, signal });
     if (check.method !== undefined) return onChecked({ request: { ...asked, method: check.method, name }, check });
     setFailed(check);
     throw new Error('The source cannot be followed yet. Remove the obstacles above, and check again.');
@@ -55,6 +55,7 @@ function SourceDialog({ onChecked, onClose }: SourceDialogProps) {
       title="Follow a database"
       verb="Check the source"
       command={[...commandOf(asked), '--check']}
+      isCancellable
       onConfirm={runCheck}
       onClose={onClose}
     >
@@ -98,15 +99,16 @@ function ConfirmDialog({ request, check, onClose }: Checked & { readonly onClose
   const [isStrict, setIsStrict] = useState(true);
   // If only the second request fails, another attempt must not follow the source twice.
   const projectId = useRef<string | undefined>(undefined);
-  const start = async () => {
+  const start = async (closed: AbortSignal) => {
     projectId.current ??= (await api.request('POST /follows', { body: { follow: request } })).follow.project_id;
     const body = { project: { strict_restriction: true } };
     if (isStrict) await api.request('PATCH /projects/:project', { project: projectId.current, body });
-    navigate(`/${projectId.current}/overview`);
+    if (!closed.aborted) navigate(`/${projectId.current}/overview`);
   };
-  const command = [...commandOf(request), '--name', request.name];
+  const command = [...commandOf(request), '--name', request.name, '--no-wait'];
+  const nextCommand = isStrict ? ['projects', 'update', request.name, '--strict'] : undefined;
   return (
-    <Dialog title={`Follow as ${request.name}`} verb="Follow" command={command} onConfirm={start} onClose={onClose}>
+    <Dialog title={`Follow as ${request.name}`} verb="Follow" onConfirm={start} {...{ command, nextCommand, onClose }}>
       <p>
         {check.source} is Postgres {check.source_pg_version} on {check.provider}, with{' '}
         {formatCount(check.table_count, 'table')}.

@@ -73,13 +73,13 @@ export function ProjectsPage() {
 function CreateProject({ onClose }: { readonly onClose: () => void }) {
   const [name, setName] = useState('');
   const [, navigate] = useLocation();
-  const create = async () => {
+  const create = async (closed: AbortSignal) => {
     const { project } = await api.request('POST /projects', {
       body: {
         project: name === '' ? {} : { name },
       },
     });
-    navigate(`/${project.id}/overview`);
+    if (!closed.aborted) navigate(`/${project.id}/overview`);
   };
   return (
     <Dialog

@@ -1,11 +1,10 @@
 /** The dialog that creates an API key for a project. */
 import { useState } from 'preact/hooks';
-import type { Branch } from '../../api/v2/branches.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useAccess } from '../access.ts';
 import { api, useApi } from '../api.ts';
+import { isOpenToDevelopers, suggestedBase } from '../branches/suggested-base.ts';
 import { branchOptions } from '../parts/branch-database.tsx';
-import { suggestedBase } from '../parts/branches.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
 
@@ -32,9 +31,7 @@ export function CreateKey({ project, onCreated, onClose }: CreateKeyProps) {
   const [isIsolated, setIsIsolated] = useState(false);
   const branches =
     useApi('GET /projects/:project/branches', { project: project.id, query: { limit: 10000 } }).data?.branches ?? [];
-  const mayCopy = ({ restricted }: Branch) => restricted !== true || project.restricted_branching === 'developers';
-  const base =
-    baseId === undefined ? suggestedBase(project, branches, mayCopy) : branches.find(({ id }) => id === baseId);
+  const base = baseId === undefined ? suggestedBase(project, branches) : branches.find(({ id }) => id === baseId);
   const isSandbox = limit === 'sandbox' && base !== undefined;
   const create = async () => {
     const { key } = await api.request('POST /api_keys', {
@@ -88,7 +85,7 @@ export function CreateKey({ project, onCreated, onClose }: CreateKeyProps) {
       {isSandbox && (
         <>
           <Choice label="Base branch" value={base.id} options={branchOptions(branches)} onChange={setBaseId} />
-          {!mayCopy(base) && (
+          {!isOpenToDevelopers(project, base) && (
             <p class="quiet">{base.name} is restricted, so the key can create only schema-only branches from it.</p>
           )}
           <TextField label="Maximum branches" value={maxBranches} onChange={setMaxBranches} isRequired />
