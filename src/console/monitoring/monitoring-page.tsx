@@ -17,7 +17,7 @@ import { Choice } from '../parts/field.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { endpointsOf, shardNameOf } from '../parts/sharding.ts';
 import { Chart, type ChosenMoment } from './chart.tsx';
-import type { Line, Unit } from './plot.ts';
+import { levelPoints, type Line, type Unit } from './plot.ts';
 import {
   lineOf,
   type Period,
@@ -155,7 +155,7 @@ interface StorageChartProps {
   readonly moment: ChosenMoment;
 }
 
-/** Charts storage per branch. Each sample is drawn as a level line over its hour. */
+/** Charts storage per branch. Each sample is drawn as a level line over its hour, from the branch's creation on. */
 function StorageChart({ project, branches, period, moment }: StorageChartProps) {
   const { data, error } = useQuery({
     queryKey: ['samples', 'storage', project.id],
@@ -166,19 +166,19 @@ function StorageChart({ project, branches, period, moment }: StorageChartProps) 
   });
   const lines = useMemo(() => {
     const fromMs = (data?.atMs ?? 0) - PERIOD_MS[period];
-    const names = new Map(branches.map(({ id, name }) => [id, name]));
+    const byId = new Map(branches.map((each) => [each.id, each]));
     const size = ({ samples }: StorageHistory['branches'][number]) => samples.at(-1)?.stored_bytes ?? 0;
     return (data?.branches ?? [])
-      .filter(({ branch_id, samples }) => names.has(branch_id) && samples.length > 0)
+      .filter(({ branch_id, samples }) => byId.has(branch_id) && samples.length > 0)
       .toSorted((a, b) => size(b) - size(a))
       .slice(0, SHOWN_BRANCHES)
-      .map(({ branch_id, samples }): Line => ({
-        name: names.get(branch_id)!,
-        points: samples.flatMap(({ at, stored_bytes: bytes }) => {
-          const endMs = Math.min(Date.parse(at) + HOUR_MS - 1, data!.atMs);
-          return endMs < fromMs ? [] : [Math.max(Date.parse(at), fromMs), endMs].map((atMs) => [atMs, bytes] as const);
-        }),
-      }));
+      .map(({ branch_id, samples }): Line => {
+        const { name, created_at: createdAt } = byId.get(branch_id)!;
+        // The browser's clock can be behind the platform's.
+        const startMs = Math.min(Math.max(fromMs, Date.parse(createdAt)), data!.atMs);
+        const hours = samples.map(({ at, stored_bytes: bytes }) => [Date.parse(at), bytes] as const);
+        return { name, points: levelPoints(hours, { fromMs: startMs, toMs: data!.atMs, stepMs: HOUR_MS }) };
+      });
   }, [data, branches, period]);
   if (error !== null) return <Failure error={error} />;
   if (data === undefined || lines.length === 0) return null;

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { type Point, pathOf, UNITS, valueAt } from './plot.ts';
+import { levelPoints, type Point, pathOf, UNITS, valueAt } from './plot.ts';
 
 const points: readonly Point[] = [
   [0, 10],
@@ -22,4 +22,8 @@ test('a chart line has a gap where samples are missing', () => {
 test("a chart's scale ends at a round number", () => {
   assert.deepEqual([0, 0.3, 1, 1.1, 5, 7, 5001].map(UNITS.count.top), [1, 0.5, 1, 2, 5, 10, 10_000]);
   assert.deepEqual([0, 1025, 5e6].map(UNITS.bytes.top), [1024, 2048, 2 ** 23]);
+});
+
+test('a level line begins no earlier than its span', () => {
+  assert.equal(levelPoints(points, { fromMs: 64, toMs: 67, stepMs: 10 }).join(' '), '64,0 67,0');
 });

@@ -52,6 +52,14 @@ export function pathOf(points: readonly Point[], { fromMs, toMs, stepMs }: TimeS
   return path;
 }
 
+/** Draws each sample as a level line over its step, but only within the span. */
+export function levelPoints(samples: readonly Point[], { fromMs, toMs, stepMs }: TimeSpan): Point[] {
+  return samples.flatMap(([atMs, value]): Point[] => {
+    const [startMs, endMs] = [Math.max(atMs, fromMs), Math.min(atMs + stepMs - 1, toMs)];
+    return endMs < startMs ? [] : [startMs, endMs].map((ms) => [ms, value]);
+  });
+}
+
 /** Returns the latest value at or before `momentMs`, or undefined if that time falls in a gap. */
 export function valueAt(points: readonly Point[], momentMs: number, stepMs: number): number | undefined {
   const last = points.findLast(([atMs, value]) => atMs <= momentMs && value !== null);

@@ -30,7 +30,7 @@ export function OperationsPage({ project }: { readonly project: Project }) {
       {cancel.error !== null && <Failure error={cancel.error} />}
       {data.operations.length === 0 && <Empty>No operations yet.</Empty>}
       <div class="scroll">
-        <table>
+        <table class="operations">
           <thead>
             <tr>
               <th>Action</th>

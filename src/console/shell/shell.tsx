@@ -102,7 +102,7 @@ function CurrentPage({ projects, project }: CurrentPageProps) {
   }
   if (project === undefined) {
     const page = platformPage(place);
-    if (page === undefined) return notFound;
+    if (page === undefined) return place.page === undefined ? notFound : <MissingProject id={place.projectId} />;
     return page.action === undefined || can(page.action) ? <>{page.render()}</> : <Denied action={page.action} />;
   }
   if (place.page === undefined) return <Redirect to={formatPlace({ ...place, page: FIRST_PAGE })} replace />;
@@ -112,6 +112,15 @@ function CurrentPage({ projects, project }: CurrentPageProps) {
     <PageGate key={project.id} project={project} action={actionOf(page)} place={place}>
       {page.render(project, place)}
     </PageGate>
+  );
+}
+
+function MissingProject({ id }: { readonly id: string }) {
+  return (
+    <Empty>
+      Project {id} does not exist, or you have no access to it. Cancelling the first copy of a database deletes its new
+      project. <Link href="/projects">All projects</Link>
+    </Empty>
   );
 }
 

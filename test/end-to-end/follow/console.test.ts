@@ -65,6 +65,7 @@ test(
     await button('Cut over…').click();
     await page.getByLabel('checksums of all tables').uncheck();
     await page.getByLabel('Present passwords').fill('app=present');
+    await page.getByText('--no-checksums --passwords FILE').waitFor();
     await button('Cut over').click();
     await page.getByRole('dialog').getByText('stop the application now').waitFor();
     await assertReadable(page, 'Cutover');

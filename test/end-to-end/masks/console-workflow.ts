@@ -110,6 +110,7 @@ export function describeWorkflow(tableCount: number, { checksEveryPage = false }
       await type('Project name', 'prod');
       await press('Check the source');
       await shows(`${tableCount} tables`);
+      await shows('&& strata projects update prod --strict');
       await press('Follow');
       await follow('Mask prod');
       await shows('strata masks suggest prod --file masks.yaml --project prod');
@@ -144,6 +145,7 @@ export function describeWorkflow(tableCount: number, { checksEveryPage = false }
       await type('As written in the file', '{constant: Oslo}');
       await preview.getByRole('cell', { name: 'Oslo' }).first().waitFor();
       await admin.reload();
+      await shows('You are continuing a draft');
       await shows('No marked rule is left.');
       await openColumn('public.users.city');
       await preview.getByRole('cell', { name: 'Oslo' }).first().waitFor();
@@ -182,6 +184,7 @@ export function describeWorkflow(tableCount: number, { checksEveryPage = false }
       await press('Create masked branch…');
       await press('Create masked branch');
       await shows('Created safe.');
+      assert.deepEqual(await admin.evaluate("Object.keys(localStorage).filter((key) => key.includes('rules'))"), []);
       await assertReadable(admin, 'Rules done');
       const query = `SELECT count(*), min(city), bool_or(users::text ~ '${MARKER}') FROM users`;
       assert.equal(await sql('safe', query), '60|Oslo|f');

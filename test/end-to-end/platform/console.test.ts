@@ -220,7 +220,7 @@ describe('the web console shows and changes projects, branches and data', { skip
     await dialog.getByText('duplicate key value').waitFor();
     await assertReadable(page, 'Insert row');
     await dialog.getByRole('button', { name: 'Default for id' }).click();
-    await insert();
+    await dialog.getByRole('textbox', { name: 'name' }).press('Enter');
     await page.getByRole('cell', { name: "O'Neil" }).waitFor();
     await open();
     await insert();
@@ -412,6 +412,7 @@ describe('the web console shows and changes projects, branches and data', { skip
     await goTo('Tables');
     await page.getByRole('button', { name: 'brought' }).waitFor();
     for (const name of ['copy', 'notes', 'second']) await platform.cli(['projects', 'delete', name, '--now', '--yes']);
+    await page.getByText('does not exist, or you have no access to it').waitFor();
     await page.getByRole('link', { name: 'All projects' }).click();
     await page.getByRole('link', { name: 'first' }).click();
   });
