@@ -95,7 +95,7 @@ test('--branch is parsed like the first argument, wherever it stands', async () 
   }
 });
 
-test('--branch is rejected beside another branch, and if it is repeated', async () => {
+test('--branch is rejected beside another branch', async () => {
   await assert.rejects(parse('branches restore dev --branch main'), {
     message:
       'dev with --branch main is ambiguous: use "strata branches restore dev main" (the source branch is main) ' +
@@ -104,7 +104,6 @@ test('--branch is rejected beside another branch, and if it is repeated', async 
   const program = await inertProgram();
   for (const command of descendants(program)) {
     const move = (...words: string[]) => moveBranch(program, [...fullName(command).split(' ').slice(1), ...words]);
-    assert.throws(() => move('--branch', 'a', '--branch=b'), /both --branch a and --branch b/, fullName(command));
     const [first, second] = command.registeredArguments;
     if (first?.name() !== 'branch' || !/(ID of .*|: a )branch/.test(second?.description ?? '')) continue;
     assert.throws(() => move('a', '--branch', 'b'), /is ambiguous/, fullName(command));

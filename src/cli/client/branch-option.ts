@@ -17,19 +17,18 @@ export function addBranchOption(command: Command): void {
 
 /**
  * `branches rename review --branch dev` becomes `branches rename dev review`. The command line must begin with the
- * names of the commands, as `moveOptions` returns it. For every command, this also rejects a repeated `--branch`.
+ * names of the commands, as `moveOptions` returns it.
  */
 export function moveBranch(command: Command, words: readonly string[]): readonly string[] {
   const child = command.commands.find((each) => each.name() === words[0]);
   if (child !== undefined) return [child.name(), ...moveBranch(child, words.slice(1))];
+  if (!startsWithBranch(command)) return words;
   const branches: string[] = [];
   const others: string[] = [];
   const operands: string[] = [];
   for (let index = 0; index < words.length; index++) {
     const word = words[index]!;
-    // A group lacks the options of its default subcommand.
-    const hasValue =
-      word === FLAG || command.options.some((each) => each.required && [each.long, each.short].includes(word));
+    const hasValue = command.options.some((each) => each.required && [each.long, each.short].includes(word));
     const value = hasValue ? words[++index] : undefined;
     if (!word.startsWith('-')) operands.push(word);
     if (word.startsWith(`${FLAG}=`)) branches.push(word.slice(FLAG.length + 1));
@@ -38,7 +37,6 @@ export function moveBranch(command: Command, words: readonly string[]): readonly
     else others.push(word, value);
   }
   if (branches.length > 1) throw twoBranches(`${FLAG} ${branches[0]}`, branches[1]!);
-  if (!startsWithBranch(command)) return words;
   // As an argument, such a value would be read as an option.
   if (branches[0]?.startsWith('-')) {
     throw new CliError(`${FLAG} ${branches[0]} is not a branch: if a name begins with "-", use the branch's ID`, 2);
