@@ -49,6 +49,7 @@ import { PastEndpoints } from './history/past-endpoints.ts';
 import { RecoveredShards } from './history/recovered-shards.ts';
 import { Restores } from './history/restores.ts';
 import { Snapshots } from './history/snapshots.ts';
+import { holdInterruptedCopies } from './masks/interrupted-copy.ts';
 import { MaskedBranches } from './masks/masked-branches.ts';
 import { MergeRequests } from './merge/merge-requests.ts';
 import { DeletedProjects } from './projects/deleted-projects.ts';
@@ -67,7 +68,6 @@ import { currentLayout } from './metadata/shard-layouts.ts';
 import type { BranchRow, EndpointRow, RoleRow, Metadata } from './metadata/metadata.ts';
 import { Upgrades } from './upgrade/upgrades.ts';
 import { importAuditFile } from './audit/audit-file.ts';
-import { auditAutomaticChange, projectRemoval } from './audit/automatic-changes.ts';
 import { buildRecorder, recordBuilds, trackOwnBuilds } from './core/pg-builds.ts';
 
 const OWN_BUILDS_INTERVAL_MS = 30_000;
@@ -232,7 +232,7 @@ export class Control implements WakeService {
     this.#resumeDeletions();
     this.endpoints.lifecycle.temporary.removeUnused();
     this.#removeIncomplete();
-    this.masks.holdInterrupted();
+    holdInterruptedCopies(this);
     this.branches.temporary.sweep();
     this.masks.look();
     this.shards.sweep();
@@ -346,11 +346,11 @@ export class Control implements WakeService {
     roleName: string,
   ): Promise<{ role: RoleRow; password: string; operationId: string }> {
     const { metadata, operations } = this.context;
-    await this.endpoints.catalogSync.refreshOrWake(this.catalogChanges.changeable(projectId, branchId));
+    await this.endpoints.catalogSync.refreshOrWake(this.branches.changeable(projectId, branchId));
     this.catalog.loginRole(branchId, roleName);
     const renewed = await prepareRole(roleName);
     const { branch, operationId } = metadata.transaction(() => {
-      const row = this.catalogChanges.changeable(projectId, branchId);
+      const row = this.branches.changeable(projectId, branchId);
       this.catalog.role(branchId, roleName);
       this.catalog.setPassword(row, renewed);
       return { branch: row, operationId: operations.begin('apply_config', { projectId, branchId }) };
@@ -500,11 +500,8 @@ export class Control implements WakeService {
     for (const project of metadata.all(incomplete)) {
       const { id, name } = project;
       try {
-        if (this.deletedProjects.keepIfBranched(id)) continue;
+        if (!this.deletedProjects.removeUnfinished(project)) continue;
         log.info({ projectId: id, name }, 'removing a project whose import did not finish');
-        auditAutomaticChange(this.context, 'unfinished import', projectRemoval(project), () =>
-          this.deletedProjects.remove(id),
-        );
       } catch (error) {
         log.error({ err: error, projectId: id }, 'could not remove an incomplete project; the next start will retry');
       }
@@ -512,7 +509,7 @@ export class Control implements WakeService {
   }
 
   #resumeDeletions(): void {
-    const { metadata, operations } = this.context;
+    const { metadata } = this.context;
     this.branches.resumeDeletions();
     const endpoints = metadata.all(
       db
@@ -522,13 +519,6 @@ export class Control implements WakeService {
         .where('endpoints.deleted_at', 'is not', null)
         .where((eb) => eb('branches.deleted_at', 'is', null).or(IS_SHARD)),
     );
-    for (const endpoint of endpoints) {
-      const refs = { projectId: endpoint.project_id, branchId: endpoint.branch_id, endpointId: endpoint.id };
-      const operationId = operations.begin('suspend_compute', refs);
-      operations.inBackground(
-        `removal of endpoint ${endpoint.id}`,
-        this.endpoints.lifecycle.finishDelete(operationId, endpoint),
-      );
-    }
+    for (const endpoint of endpoints) this.endpoints.lifecycle.remove(endpoint);
   }
 }

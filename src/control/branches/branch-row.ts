@@ -1,5 +1,7 @@
 /** Builds the metadata row of a new branch, with defaults for the omitted columns. */
+import type { Lsn } from '../../postgres/lsn.ts';
 import { newTimelineId } from '../core/ids.ts';
+import { postgresOf } from '../metadata/branch-versions.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
 
@@ -56,4 +58,15 @@ export function newBranchRow(row: Pick<BranchRow, RequiredColumn> & Partial<Bran
     recoverable_until: null,
     ...row,
   };
+}
+
+/** Returns the columns of a branch whose timeline starts at `lsn` in that of `owner`. */
+export function startingAt(owner: BranchRow, lsn: Lsn) {
+  return { ancestor_timeline_id: owner.timeline_id, ancestor_lsn: lsn, ...postgresOf(owner) };
+}
+
+/** Returns the columns that describe a branch's timeline. They move with it when two branches swap timelines. */
+export function timelineColumns(row: BranchRow) {
+  const { timeline_id, ancestor_timeline_id, ancestor_lsn, inherited_secrets, isolated_lsn } = row;
+  return { timeline_id, ancestor_timeline_id, ancestor_lsn, inherited_secrets, isolated_lsn, ...postgresOf(row) };
 }

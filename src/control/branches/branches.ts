@@ -32,8 +32,8 @@ import { RestrictedRows } from './restricted-rows.ts';
 import { ShardCopies } from './shard-copies.ts';
 import { type CopyPoint, ShardCuts } from './shard-cuts.ts';
 import { ShardLocks } from './shard-locks.ts';
-import { newBranchRow } from './branch-row.ts';
-import { BranchPoints, type PointInHistory, type PointOptions } from './branch-points.ts';
+import { newBranchRow, startingAt } from './branch-row.ts';
+import { BranchPoints, type PointOptions } from './branch-points.ts';
 import { assertMayExpire, expiryAt } from './branch-expiry.ts';
 import { forgetCacheGroups } from '../access/cache-sharing.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
@@ -217,6 +217,13 @@ export class Branches {
     return branch;
   }
 
+  /** Returns the branch, or throws `locked` while it is being created or any kind of restore is running. */
+  changeable(projectId: string, branchId: string): BranchRow {
+    const branch = this.ready(projectId, branchId);
+    this.#endpoints.catalogSync.locks.refuseRestored(branch);
+    return branch;
+  }
+
   /**
    * Reads a branch's metadata row again after an `await`; `before` is the row as read earlier. Throws `conflict` if a
    * snapshot restore has replaced the branch meanwhile, because its name and endpoints then belong to another branch.
@@ -229,11 +236,6 @@ export class Branches {
       `a snapshot restore of branch ${before.name} was finalized during this request, ` +
         'so nothing was changed: try again',
     );
-  }
-
-  /** Resolves a point in the branch's history: its head, an LSN or a time. */
-  async point(projectId: string, branchId: string, at: PointOptions): Promise<PointInHistory> {
-    return this.points.find(this.ready(projectId, branchId), at);
   }
 
   /**
@@ -271,10 +273,7 @@ export class Branches {
       const branch = newBranchRow({
         id,
         project_id: project.id,
-        ancestor_timeline_id: point.branch.timeline_id,
-        ancestor_lsn: point.lsn,
-        pg_version: point.branch.pg_version,
-        pg_build: point.branch.pg_build,
+        ...startingAt(point.branch, point.lsn),
         parent_id: parent.id,
         parent_lsn: point.lsn,
         parent_timestamp_us: point.timestampUs ?? null,
@@ -327,16 +326,11 @@ export class Branches {
       const { project_id: projectId } = owner;
       const row = newBranchRow({
         ...{ id, name: id, project_id: projectId, created_at: now() },
-        ...{
-          ancestor_timeline_id: owner.timeline_id,
-          ancestor_lsn: lsn,
-          pg_version: owner.pg_version,
-          pg_build: owner.pg_build,
-          parent_id: owner.id,
-          parent_lsn: lsn,
-          restricted: owner.restricted,
-          ...retained,
-        },
+        ...startingAt(owner, lsn),
+        parent_id: owner.id,
+        parent_lsn: lsn,
+        restricted: owner.restricted,
+        ...retained,
       });
       metadata.insert('branches', row);
       this.#catalog.inherit(id, owner, { branch: owner, keeper: owner, lsn, isHead: false });

@@ -44,13 +44,6 @@ export class CatalogChanges {
     this.#endpoints = endpoints;
   }
 
-  /** Returns the branch, or throws `locked` while it is being created or any kind of restore is running. */
-  changeable(projectId: string, branchId: string): BranchRow {
-    const branch = this.#branches.ready(projectId, branchId);
-    this.#endpoints.catalogSync.locks.refuseRestored(branch);
-    return branch;
-  }
-
   /** Creates a role with the privileges of a project owner. The role gets a random password unless it cannot log in. */
   async createRole(
     projectId: string,
@@ -58,7 +51,7 @@ export class CatalogChanges {
     { name, no_login: cannotLogIn = false }: { readonly name: string; readonly no_login?: boolean },
   ): Promise<RoleChange> {
     assertRoleName(name);
-    const branch = this.changeable(projectId, branchId);
+    const branch = this.#branches.changeable(projectId, branchId);
     if (cannotLogIn) {
       const role = { name, scramVerifier: '', cannotLogIn } as const;
       const operationId = await this.#change(branch, { kind: 'create-role', role });
@@ -151,7 +144,7 @@ export class CatalogChanges {
   }
 
   async #refreshCatalog(projectId: string, branchId: string): Promise<BranchRow> {
-    const branch = this.changeable(projectId, branchId);
+    const branch = this.#branches.changeable(projectId, branchId);
     await this.#endpoints.catalogSync.refreshOrFail(branch);
     return branch;
   }
@@ -165,7 +158,7 @@ export class CatalogChanges {
     const { catalogSync } = this.#endpoints;
     const { shardLocks } = this.#branches;
     const apply = async (): Promise<string> => {
-      const home = this.changeable(projectId, id);
+      const home = this.#branches.changeable(projectId, id);
       requireAllowed(metadata, home, 'change_catalog');
       const [layout, others] = [currentLayout(metadata, home), servingShards(metadata, home)];
       if (layout !== undefined) rejectShardedDatabase(home, layout, change);
@@ -175,7 +168,7 @@ export class CatalogChanges {
           : computeAdmin.changeCatalog(homeId, change);
       return catalogSync.changeCatalog(home, run, also);
     };
-    const isSharded = shardLocks.hasOperation(id) || currentLayout(metadata, this.changeable(projectId, id));
+    const isSharded = shardLocks.hasOperation(id) || currentLayout(metadata, this.#branches.changeable(projectId, id));
     return isSharded ? shardLocks.holdingLayout(id, apply) : apply();
   }
 }

@@ -18,7 +18,7 @@ import { ownerOf } from '../access/access.ts';
 import { protectionOf } from '../access/restriction.ts';
 import { assertWithinSandbox } from '../access/sandbox-limits.ts';
 import { assertMayExpire, expiryAt } from './branch-expiry.ts';
-import { newBranchRow } from './branch-row.ts';
+import { newBranchRow, startingAt } from './branch-row.ts';
 import { type BranchChange, type BranchCreateOptions, type Branches, refuseUnsupported } from './branches.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { ControlContext } from '../core/context.ts';
@@ -121,11 +121,10 @@ export class SchemaBranches {
     const { metadata, operations, now } = this.#context;
     const row = () => metadata.byId('branches', branchId)!;
     const original = metadata.get(heldBy('schema_source', branchId))!;
-    const project = metadata.byId('projects', original.project_id)!;
     // A crash has ended the scope of a temporary branch. The sweeper must not remove it while this copy writes to it.
     using scope = this.#branches.temporary.scope('read');
     if (isAgain && row().kind === 'temporary') scope.adopt(row());
-    await operations.run(operationId, (job) => this.copy(job, project, row(), original, isAgain), {
+    await operations.run(operationId, (job) => this.copy(job, row(), original, isAgain), {
       onFinished: ({ endLsn, catalog }) => {
         const at = now();
         const change = { state: 'ready', ancestor_lsn: endLsn, state_changed_at: at, updated_at: at } as const;
@@ -149,10 +148,7 @@ export class SchemaBranches {
       newBranchRow({
         id,
         project_id: branch.project_id,
-        ancestor_timeline_id: owner.timeline_id,
-        ancestor_lsn: lsn,
-        pg_version: owner.pg_version,
-        pg_build: owner.pg_build,
+        ...startingAt(owner, lsn),
         parent_id: source.id,
         restricted: source.restricted,
         name: `${source.name}, for the schema of ${branch.name}`,
@@ -168,24 +164,11 @@ export class SchemaBranches {
   }
 
   /** Creates the timeline of `branch`, and copies the schema of the internal branch `original` into it. */
-  async copy(
-    job: Job,
-    project: ProjectRow,
-    branch: BranchRow,
-    original: BranchRow,
-    isAgain: boolean,
-  ): Promise<SchemaCopy> {
+  async copy(job: Job, branch: BranchRow, original: BranchRow, isAgain: boolean): Promise<SchemaCopy> {
     const { metadata, storage, computes, merger } = this.#context;
-    const { tenant_id: tenantId } = project;
-    const { pg_version: pgVersion } = original;
-    const specs = [original, branch].map((each) => {
-      const spec = this.#endpoints.specs.specOf(project, each, `ep-${each.id}`);
-      if (spec.catalog === undefined) return spec;
-      // Roles keep their LOGIN attribute, which the compute of a past state would otherwise remove.
-      const { logins: _, ...catalog } = spec.catalog;
-      return { ...spec, catalog };
-    });
+    const specs = [original, branch].map((each) => this.#endpoints.specs.forCopy(each));
     const [from, to] = specs as [ComputeSpec, ComputeSpec];
+    const { tenantId, pgVersion } = from;
     const forget = async (): Promise<void> => {
       for (const { endpointId } of specs) await computes.kill(endpointId, true);
     };

@@ -39,23 +39,18 @@ export function hasLayoutAfter(metadata: Metadata, home: BranchRow, timeUs: numb
 
 export class RecoveredShards {
   readonly #parts: Parts;
-  #running: Promise<void> | undefined;
   #isDone = false;
 
   constructor(parts: Parts) {
     this.#parts = parts;
   }
 
-  /** A branch that cannot be aligned is logged, and stays disabled until a later call succeeds. */
-  align(): Promise<void> {
-    return (this.#running ??= this.#alignAll().finally(() => (this.#running = undefined)));
-  }
-
   retry(): void {
-    if (!this.#isDone) this.#parts.context.operations.inBackground('alignment of recovered shards', this.align());
+    if (!this.#isDone) this.#parts.context.operations.attempt('alignment of recovered shards', 0, () => this.align());
   }
 
-  async #alignAll(): Promise<void> {
+  /** A branch that cannot be aligned is logged, and stays disabled until a later call succeeds. */
+  async align(): Promise<void> {
     const { metadata, log } = this.#parts.context;
     await forEachLimited(unalignedBranches(metadata), CONCURRENCY, (branch) =>
       this.#alignOne(branch).catch((error: unknown) =>

@@ -17,6 +17,7 @@ import type { RestoreOptions } from '../../api/v2/branches.ts';
 import { StrataError } from '../../base/errors.ts';
 import { renewedExpiry } from '../branches/branch-expiry.ts';
 import type { PointInHistory } from '../branches/branch-points.ts';
+import { startingAt, timelineColumns } from '../branches/branch-row.ts';
 import { type Branches, branchNamed } from '../branches/branches.ts';
 import type { CopyPoint } from '../branches/shard-cuts.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
@@ -81,10 +82,7 @@ export class Restores {
         id,
         state: 'init',
         timeline_id: newTimelineId(),
-        ancestor_timeline_id: point.branch.timeline_id,
-        ancestor_lsn: point.lsn,
-        pg_version: point.branch.pg_version,
-        pg_build: point.branch.pg_build,
+        ...startingAt(point.branch, point.lsn),
         upgraded_lsn: null,
         ...parentPoint(current, source, point),
         init_source: source.id === current.id ? current.init_source : 'parent-data',
@@ -130,14 +128,8 @@ export class Restores {
     metadata.update('branches', id, {
       ...this.#backupRow(current, name),
       id,
-      timeline_id: hidden.timeline_id,
-      ancestor_timeline_id: hidden.ancestor_timeline_id,
-      ancestor_lsn: hidden.ancestor_lsn,
-      pg_version: hidden.pg_version,
-      pg_build: hidden.pg_build,
+      ...timelineColumns(hidden),
       upgraded_lsn: hidden.upgraded_lsn,
-      inherited_secrets: hidden.inherited_secrets,
-      isolated_lsn: hidden.isolated_lsn,
       ...parentPoint(current, { id: hidden.parent_id! }, { lsn: hidden.ancestor_lsn }),
       disabled_subscriptions: hidden.disabled_subscriptions,
     });
@@ -212,18 +204,12 @@ export class Restores {
     const { metadata, now } = this.#context;
     const at = now();
     const historyOf = (row: BranchRow) => ({
-      timeline_id: row.timeline_id,
-      ancestor_timeline_id: row.ancestor_timeline_id,
-      ancestor_lsn: row.ancestor_lsn,
-      pg_version: row.pg_version,
-      pg_build: row.pg_build,
+      ...timelineColumns(row),
       upgraded_lsn: row.upgraded_lsn,
       parent_lsn: row.parent_lsn,
       parent_timestamp_us: row.parent_timestamp_us,
       init_source: row.init_source,
       ids_ahead: row.ids_ahead,
-      inherited_secrets: row.inherited_secrets,
-      isolated_lsn: row.isolated_lsn,
       state_changed_at: at,
       updated_at: at,
       // Disable the logical replication subscriptions of both the restored branch and its backup branch. Neither is at

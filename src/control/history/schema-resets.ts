@@ -4,13 +4,14 @@
  * leaves only internal branches, which are removed.
  */
 import { StrataError } from '../../base/errors.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 import type { SchemaBranches } from '../branches/schema-branches.ts';
 import { areSeparate } from '../endpoints/isolation.ts';
+import { postgresOf } from '../metadata/branch-versions.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
-import type { PastBranchesParts } from './past-branches.ts';
 import type { RestoredBranch, Restores } from './restores.ts';
 
-interface ResetParts extends PastBranchesParts {
+interface ResetParts extends BranchParts {
   readonly schemaBranches: SchemaBranches;
   readonly restores: Restores;
 }
@@ -35,7 +36,7 @@ export async function resetSchema(
   source: BranchRow,
   backupName: string | undefined,
 ): Promise<RestoredBranch> {
-  const { context, branches, catalog, endpoints, projects, restores, schemaBranches } = parts;
+  const { context, branches, catalog, endpoints, restores, schemaBranches } = parts;
   const { metadata, operations, storage } = context;
   const { project_id: projectId } = branch;
   branches.refuseNameInUse(projectId, backupName);
@@ -48,19 +49,13 @@ export async function resetSchema(
     const row = (wanted: string): BranchRow => metadata.byId('branches', wanted)!;
     const { id, timeline_id: timelineId } = metadata.transaction(() => {
       const current = branches.refuseReplaced(branch);
-      const columns = {
-        pg_version: original.pg_version,
-        pg_build: original.pg_build,
-        copies_subscriptions: 0,
-        catalog_is_seen: 1,
-      };
-      const staged = scope.insert(current, columns);
+      const staged = scope.insert(current, { ...postgresOf(original), copies_subscriptions: 0, catalog_is_seen: 1 });
       if (areSeparate(metadata, current, branches.refuseReplaced(source))) {
         for (const each of [original, staged]) catalog.isolate(each.id, 'all', () => false);
       }
       return staged;
     });
-    await schemaBranches.copy(job, projects.get(projectId), row(id), row(original.id), false);
+    await schemaBranches.copy(job, row(id), row(original.id), false);
     await storage.endWrites(timelineId);
     metadata.update('branches', id, { ancestor_lsn: await storage.headLsn(timelineId) });
     const endWrites = () => branches.shardCopies.endWrites(branch);

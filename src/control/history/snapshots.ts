@@ -21,7 +21,7 @@ import { db, lit } from '../metadata/query.ts';
 import { assertSchedule, lastDueMs } from './backup-schedule.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
 import type { PointOptions } from '../branches/branch-points.ts';
-import { newBranchRow } from '../branches/branch-row.ts';
+import { newBranchRow, startingAt } from '../branches/branch-row.ts';
 import type { BranchChange, Branches } from '../branches/branches.ts';
 import { sequenceOffsetAt } from '../branches/disjoint-sequences.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
@@ -99,10 +99,7 @@ export class Snapshots {
       const row = newBranchRow({
         id,
         project_id: projectId,
-        ancestor_timeline_id: point.branch.timeline_id,
-        ancestor_lsn: point.lsn,
-        pg_version: point.branch.pg_version,
-        pg_build: point.branch.pg_build,
+        ...startingAt(point.branch, point.lsn),
         parent_id: branch.id,
         parent_lsn: point.lsn,
         parent_timestamp_us: timestampUs ?? null,
@@ -175,10 +172,7 @@ export class Snapshots {
         newBranchRow({
           id,
           project_id: project.id,
-          ancestor_timeline_id: snapshot.timeline_id,
-          ancestor_lsn: snapshot.ancestor_lsn,
-          pg_version: snapshot.pg_version,
-          pg_build: snapshot.pg_build,
+          ...startingAt(snapshot, snapshot.ancestor_lsn),
           name: options.name ?? id,
           catalog_is_seen: snapshot.catalog_is_seen,
           disabled_subscriptions: snapshot.disabled_subscriptions,

@@ -9,6 +9,7 @@ import type { ComputeSpec } from '../../api/control.ts';
 import type { MaskJob, MaskOutcome, MaskWatcher } from '../../api/masker/masker.ts';
 import { type ErrorCode, toStrataError } from '../../base/errors.ts';
 import type { TemporaryScope } from '../branches/temporary-branches.ts';
+import { postgresOf } from '../metadata/branch-versions.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { canResume, type CopyBranches, INTERRUPTED, recordCopy, recordedCopy } from './interrupted-copy.ts';
 import type { MaskParts, SourceState } from './mask-records.ts';
@@ -104,12 +105,7 @@ async function stage(parts: MaskParts, scope: TemporaryScope, copy: Refresh, int
 async function createStaged(parts: MaskParts, scope: TemporaryScope, branch: BranchRow, original: BranchRow) {
   const { metadata, storage } = parts.context;
   const staged = metadata.transaction(() => {
-    const row = scope.insert(branch, {
-      pg_version: original.pg_version,
-      pg_build: original.pg_build,
-      restricted: 0,
-      copies_subscriptions: 0,
-    });
+    const row = scope.insert(branch, { ...postgresOf(original), restricted: 0, copies_subscriptions: 0 });
     parts.catalog.isolate(row.id, 'all', () => false);
     return row;
   });
@@ -149,11 +145,7 @@ async function fill(parts: MaskParts, original: BranchRow, staged: BranchRow, co
 
 /**
  * Specifies a compute that cannot connect to other servers, from which a user's function could fetch original values.
- * Its roles keep their LOGIN attribute, which the compute of a past state would otherwise remove.
  */
 function specOf({ context: { metadata }, endpoints }: MaskParts, branchId: string): ComputeSpec {
-  const branch = metadata.byId('branches', branchId)!;
-  const spec = endpoints.specs.specOf(metadata.byId('projects', branch.project_id)!, branch, `ep-${branchId}`);
-  const { logins: _, ...catalog } = spec.catalog!;
-  return { ...spec, catalog, isIsolated: true };
+  return { ...endpoints.specs.forCopy(metadata.byId('branches', branchId)!), isIsolated: true };
 }

@@ -36,7 +36,10 @@ export function interruptedCopy(metadata: Metadata, branch: BranchRow, head: Sou
   return { ...copy, state: { ...head, lsn: copy.original.ancestor_lsn, atMs: copy.atMs } };
 }
 
-/** Keeps the sweeper from the branches of each interrupted copy, until it resumes, fails or is deleted. */
+/**
+ * Keeps the sweeper from the branches of each interrupted copy, until it resumes, fails or is deleted. Call this before
+ * the first sweep of temporary branches.
+ */
 export function holdInterruptedCopies({ context: { metadata }, branches }: MaskParts): void {
   for (const { branch } of maskedBranches(metadata)) {
     const copy = recordedCopy(metadata, branch.id);

@@ -25,12 +25,12 @@ import { hasTransactionEnded } from '../merge/fast-forward-check.ts';
 import { lastRetained } from '../merge/merge-base.ts';
 import { isUnsettled } from '../metadata/managed-branches.ts';
 import type { BranchRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { requireClusterVersion } from '../metadata/settings.ts';
 import { applyNewRules, correctsAttempt } from './attempted-rules.ts';
 import { copyInFull } from './full-copy.ts';
 import { applyChanges, rollBack } from './incremental-refresh.ts';
 import { inspect, tryCopy } from './inspection.ts';
-import { holdInterruptedCopies, INTERRUPTED, interruptedCopy } from './interrupted-copy.ts';
+import { INTERRUPTED, interruptedCopy } from './interrupted-copy.ts';
 import {
   headOfSource,
   type Masked,
@@ -126,8 +126,7 @@ export class MaskedBranches {
   /** Throws unless the branch can be the source of a masked branch now. */
   requireSupported(source: BranchRow): void {
     const { metadata } = this.#parts.context;
-    const obstacle = clusterVersionObstacle(metadata, CLUSTER_VERSION);
-    if (obstacle !== undefined) throw new StrataError('conflict', `cannot mask a branch yet, because ${obstacle}`);
+    requireClusterVersion(metadata, CLUSTER_VERSION, 'mask a branch');
     requireAllowed(metadata, source, 'mask');
   }
 
@@ -173,11 +172,6 @@ export class MaskedBranches {
       const wasQueued = metadata.byId('masked_branches', branchId)?.operation_id !== id;
       if (!wasQueued) this.#end(branchId!, committedAt === null ? error : undefined);
     });
-  }
-
-  /** Call this before the first sweep of temporary branches. */
-  holdInterrupted(): void {
-    holdInterruptedCopies(this.#parts);
   }
 
   /** Starts the refreshes that are due or were interrupted, and cancels those of deleted branches. */

@@ -91,6 +91,13 @@ export class DeletedProjects {
     return true;
   }
 
+  /** Removes the project of a failed import without a request, unless `keepIfBranched` keeps it. True if removed. */
+  removeUnfinished(project: ProjectRow): boolean {
+    if (this.keepIfBranched(project.id)) return false;
+    auditAutomaticChange(this.#context, 'unfinished import', projectRemoval(project), () => this.remove(project.id));
+    return true;
+  }
+
   removeExpired(): void {
     const { metadata, now, log } = this.#context;
     const expired = db.selectFrom('projects').selectAll().where('recoverable_until', '<=', now());

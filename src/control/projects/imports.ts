@@ -22,7 +22,6 @@ import { db, lit } from '../metadata/query.ts';
 import type { DeletedProjects } from './deleted-projects.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { newImportId } from '../core/ids.ts';
-import { auditAutomaticChange, projectRemoval } from '../audit/automatic-changes.ts';
 import { chooseAmong, knownBuilds } from '../core/pg-builds.ts';
 import type { Projects } from './projects.ts';
 import type { BranchRow, EndpointRow, ImportRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';
@@ -216,17 +215,8 @@ export class Imports {
       this.#setState(id, 'failed', `the cluster was read, but could not be started: ${message}`);
       // Remove the project of the failed import, unless `keep` is set or it has a user's branch. If a user has deleted
       // the project meanwhile, do not remove it, so that it can still be recovered.
-      if (
-        row.keep === 0 &&
-        this.#projects.has(row.project_id) &&
-        !this.#deletedProjects.keepIfBranched(row.project_id)
-      ) {
-        auditAutomaticChange(
-          this.#context,
-          'unfinished import',
-          projectRemoval(this.#projects.get(row.project_id)),
-          () => this.#deletedProjects.remove(row.project_id),
-        );
+      if (row.keep === 0 && this.#projects.has(row.project_id)) {
+        this.#deletedProjects.removeUnfinished(this.#projects.get(row.project_id));
       }
       throw error;
     }

@@ -20,20 +20,19 @@ import { ownerOf } from '../access/access.ts';
 import { protectionOf } from '../access/restriction.ts';
 import { assertWithinSandbox } from '../access/sandbox-limits.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 import { type BranchChange, type BranchCreateOptions, refuseUnsupported } from '../branches/branches.ts';
 import { sequenceOffsetAt } from '../branches/disjoint-sequences.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
-import type { Catalog } from '../endpoints/catalog.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import type { RestoredBranch, Restores } from '../history/restores.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import { chooseMethod, rejection, type Upgrade, warningsOf } from './upgrade-plan.ts';
-import { type CopyParts, UpgradedCopies, type UpgradedCopy } from './upgraded-copies.ts';
+import { UpgradedCopies, type UpgradedCopy } from './upgraded-copies.ts';
 import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
 import { type BuildChange, planBuildChange } from './build-differences.ts';
 
-export interface UpgradeParts extends CopyParts {
-  readonly catalog: Catalog;
+export interface UpgradeParts extends BranchParts {
   readonly restores: Restores;
 }
 
