@@ -46,8 +46,7 @@ import { deleteExpired } from './history/expired-branches.ts';
 import { PinnedMergeBases } from './history/pinned-merge-bases.ts';
 import { PastBranches } from './history/past-branches.ts';
 import { PastEndpoints } from './history/past-endpoints.ts';
-import { RecoveredShards } from './history/recovered-shards.ts';
-import { Restores } from './history/restores.ts';
+import { alignRecoveredShards } from './history/recovered-shards.ts';
 import { Snapshots } from './history/snapshots.ts';
 import { holdInterruptedCopies } from './masks/interrupted-copy.ts';
 import { MaskedBranches } from './masks/masked-branches.ts';
@@ -104,7 +103,6 @@ export class Control implements WakeService {
   readonly branches: Branches;
   readonly deletedBranches: DeletedBranches;
   readonly schemaBranches: SchemaBranches;
-  readonly restores: Restores;
   readonly snapshots: Snapshots;
   readonly shards: Shards;
   readonly upgrades: Upgrades;
@@ -123,7 +121,6 @@ export class Control implements WakeService {
   readonly pastBranches: PastBranches;
   readonly mergeRequests = new MergeRequests(this);
   readonly masks = new MaskedBranches(this);
-  readonly #recoveredShards = new RecoveredShards(this);
   readonly #idleMonitor: IdleMonitor;
   #ownBuildsDueMs = 0;
   readonly #reclaimer: SpaceReclaimer;
@@ -144,7 +141,6 @@ export class Control implements WakeService {
     this.quotaReport = new QuotaReport(context.metadata, storageQuotas, computeQuotas);
     this.catalogChanges = new CatalogChanges(context, this.catalog, this.branches, this.endpoints);
     this.schemaBranches = new SchemaBranches(context, this.catalog, this.branches, this.endpoints);
-    this.restores = new Restores(context, this.catalog, this.branches, this.endpoints);
     this.snapshots = new Snapshots(context, this.catalog, this.branches, this.endpoints);
     this.projects = new Projects(context, this.catalog, this.branches, this.endpoints);
     this.deletedProjects = new DeletedProjects(context, this.branches, this.endpoints);
@@ -175,7 +171,8 @@ export class Control implements WakeService {
       'upkeep of merge requests': () => this.mergeRequests.look(),
       'following of sources': () => this.follows.reconciler.reconcile(),
       'refreshes of masked branches': () => this.masks.look(),
-      'alignment of recovered shards': () => this.#recoveredShards.retry(),
+      'alignment of recovered shards': () =>
+        context.operations.attempt('alignment of recovered shards', 0, () => alignRecoveredShards(this)),
       'recording of builds': () => {
         if (!context.config.hasStandbys) return;
         context.operations.inBackground('recording of builds', recordDueBuilds());
@@ -218,7 +215,7 @@ export class Control implements WakeService {
       await trackOwnBuilds(this.context);
     }
     await recoverJobs(this);
-    await this.#recoveredShards.align();
+    await alignRecoveredShards(this);
     // Resend each project's retention period, because a crash may have prevented storage from receiving a change. This
     // runs in the background, because the call for a project without a pageserver blocks until its timeout.
     const projectIds = metadata.all(db.selectFrom('projects').select('id')).map(({ id }) => id);

@@ -9,12 +9,7 @@ import type { SchemaBranches } from '../branches/schema-branches.ts';
 import { areSeparate } from '../endpoints/isolation.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
-import type { RestoredBranch, Restores } from './restores.ts';
-
-interface ResetParts extends BranchParts {
-  readonly schemaBranches: SchemaBranches;
-  readonly restores: Restores;
-}
+import { exchangeHidden, type RestoredBranch } from './restores.ts';
 
 /** Returns the ID of the branch whose schema a reset copies. `askedId` overrides the recorded source. */
 export function schemaSourceOf(metadata: Metadata, branch: BranchRow, askedId: string | undefined): string {
@@ -31,12 +26,12 @@ export function schemaSourceOf(metadata: Metadata, branch: BranchRow, askedId: s
 }
 
 export async function resetSchema(
-  parts: ResetParts,
+  parts: BranchParts & { readonly schemaBranches: SchemaBranches },
   branch: BranchRow,
   source: BranchRow,
   backupName: string | undefined,
 ): Promise<RestoredBranch> {
-  const { context, branches, catalog, endpoints, restores, schemaBranches } = parts;
+  const { context, branches, catalog, endpoints, schemaBranches } = parts;
   const { metadata, operations, storage } = context;
   const { project_id: projectId } = branch;
   branches.refuseNameInUse(projectId, backupName);
@@ -61,7 +56,7 @@ export async function resetSchema(
     const endWrites = () => branches.shardCopies.endWrites(branch);
     await endpoints.catalogSync.switchData(job, [branches.refuseReplaced(branch)], endWrites, () => {
       branches.shardLocks.rejectBusy(branch);
-      restores.exchangeHidden(branch, id, backupName, 0);
+      exchangeHidden(parts, branch, id, backupName, 0);
       metadata.update('branches', branch.id, { init_source: 'schema-only', schema_source_id: source.id, ids_ahead: 0 });
       metadata.update('operations', job.id, { branch_id: id });
     });

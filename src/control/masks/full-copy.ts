@@ -9,6 +9,7 @@ import type { ComputeSpec } from '../../api/control.ts';
 import type { MaskJob, MaskOutcome, MaskWatcher } from '../../api/masker/masker.ts';
 import { type ErrorCode, toStrataError } from '../../base/errors.ts';
 import type { TemporaryScope } from '../branches/temporary-branches.ts';
+import { exchangeHidden } from '../history/restores.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { canResume, type CopyBranches, INTERRUPTED, recordCopy, recordedCopy } from './interrupted-copy.ts';
@@ -55,7 +56,7 @@ export async function copyInFull(parts: MaskParts, copy: Refresh, interrupted?: 
  * child branches. Call this in a transaction, while the masked branch's computes are stopped.
  */
 export function swapTimelines(parts: MaskParts, branch: BranchRow, hiddenId: string, sharedUntilUs: number): void {
-  parts.restores.exchangeHidden(branch, hiddenId, undefined, sharedUntilUs);
+  exchangeHidden(parts, branch, hiddenId, undefined, sharedUntilUs);
   parts.branches.remove(parts.context.metadata.byId('branches', hiddenId)!);
 }
 

@@ -3,11 +3,9 @@ import type { BranchPoint } from '../../api/control.ts';
 import type { AcceptedTexts, ReviewedTable } from '../../api/masker/masker.ts';
 import type { MaskRules, MaskVersion } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { Branches } from '../branches/branches.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
-import type { Restores } from '../history/restores.ts';
 import { IS_VISIBLE } from '../metadata/conditions.ts';
 import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
 import type { BranchRow, Metadata, Row } from '../metadata/metadata.ts';
@@ -16,9 +14,7 @@ import { db } from '../metadata/query.ts';
 export type MaskRow = Row<'masked_branches'>;
 
 /** The parts of the control plane that masked branches use. */
-export interface MaskParts extends DiffParts {
-  readonly restores: Restores;
-}
+export type MaskParts = DiffParts;
 
 export interface Masked {
   readonly branch: BranchRow;
@@ -119,7 +115,7 @@ export function sourceOf(metadata: Metadata, { branch, mask }: Masked): BranchRo
 
 /** Returns the current state of a branch that is to be masked. */
 export async function headOfSource(
-  { context, branches }: { readonly context: ControlContext; readonly branches: Branches },
+  { context, branches }: MaskParts,
   { project_id: projectId, id }: BranchRow,
 ): Promise<SourceState> {
   const source = branches.ready(projectId, id);
