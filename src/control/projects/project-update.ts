@@ -9,15 +9,10 @@ import { hasLogicalReplication } from '../endpoints/logical-replication.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
 import { db } from '../metadata/query.ts';
 import type { ProjectRow } from '../metadata/metadata.ts';
-import type { Projects, ProjectUpdateOptions } from './projects.ts';
-import type { BranchParts } from '../branches/branch-parts.ts';
-
-export interface ProjectUpdateParts extends BranchParts {
-  readonly projects: Projects;
-}
+import type { ProjectParts, ProjectUpdateOptions } from './projects.ts';
 
 export async function updateProject(
-  { projects, branches, endpoints, context }: ProjectUpdateParts,
+  { projects, branches, endpoints, context }: ProjectParts,
   projectId: string,
   options: ProjectUpdateOptions,
 ): Promise<ProjectRow> {
