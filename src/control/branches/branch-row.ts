@@ -2,7 +2,7 @@
 import type { Lsn } from '../../postgres/lsn.ts';
 import { newTimelineId } from '../core/ids.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';
-import type { BranchRow } from '../metadata/metadata.ts';
+import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
 
 type RequiredColumn =
@@ -60,6 +60,21 @@ export function newBranchRow(row: Pick<BranchRow, RequiredColumn> & Partial<Bran
   };
 }
 
+export function insertBranch(metadata: Metadata, columns: Parameters<typeof newBranchRow>[0]): BranchRow {
+  const row = newBranchRow(columns);
+  metadata.insert('branches', row);
+  return row;
+}
+
+/**
+ * Returns the columns of a new timeline that shares no history with another. It names itself as its ancestor, and its
+ * first LSN is not known until it has been filled.
+ */
+export function rootTimeline() {
+  const timelineId = newTimelineId();
+  return { timeline_id: timelineId, ancestor_timeline_id: timelineId, ancestor_lsn: 0 };
+}
+
 /** Returns the columns of a branch whose timeline starts at `lsn` in that of `owner`. */
 export function startingAt(owner: BranchRow, lsn: Lsn) {
   return { ancestor_timeline_id: owner.timeline_id, ancestor_lsn: lsn, ...postgresOf(owner) };
@@ -69,4 +84,9 @@ export function startingAt(owner: BranchRow, lsn: Lsn) {
 export function timelineColumns(row: BranchRow) {
   const { timeline_id, ancestor_timeline_id, ancestor_lsn, inherited_secrets, isolated_lsn } = row;
   return { timeline_id, ancestor_timeline_id, ancestor_lsn, inherited_secrets, isolated_lsn, ...postgresOf(row) };
+}
+
+/** Returns the columns of a new branch whose timeline is complete, and has its own history from `lsn` on. */
+export function readyFrom(lsn: Lsn, atMs: number) {
+  return { state: 'ready', ancestor_lsn: lsn, state_changed_at: atMs, updated_at: atMs } as const;
 }

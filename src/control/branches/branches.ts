@@ -32,7 +32,7 @@ import { RestrictedRows } from './restricted-rows.ts';
 import { ShardCopies } from './shard-copies.ts';
 import { type CopyPoint, ShardCuts } from './shard-cuts.ts';
 import { ShardLocks } from './shard-locks.ts';
-import { newBranchRow, startingAt } from './branch-row.ts';
+import { insertBranch, readyFrom, startingAt } from './branch-row.ts';
 import { BranchPoints, type PointOptions } from './branch-points.ts';
 import { assertMayExpire, expiryAt } from './branch-expiry.ts';
 import { forgetCacheGroups } from '../access/cache-sharing.ts';
@@ -270,7 +270,7 @@ export class Branches {
     const begun = metadata.transaction(() => {
       this.refuseReplaced(parent);
       this.refuseNameInUse(project.id, options.name);
-      const branch = newBranchRow({
+      const branch = insertBranch(metadata, {
         id,
         project_id: project.id,
         ...startingAt(point.branch, point.lsn),
@@ -291,7 +291,6 @@ export class Branches {
         ...(expiry ?? { expires_at: parent.expires_at, ttl_seconds: parent.ttl_seconds }),
         created_at: createdAt,
       });
-      metadata.insert('branches', branch);
       assertMayExpire(metadata, branch);
       assertWithinSandbox(metadata, branch);
       // For a point-in-time connection, copy the roles and passwords of the branch that the client named, even if the
@@ -324,7 +323,7 @@ export class Branches {
       if (owner === undefined)
         throw new StrataError('unavailable', 'a required branch was removed concurrently: try again');
       const { project_id: projectId } = owner;
-      const row = newBranchRow({
+      insertBranch(metadata, {
         ...{ id, name: id, project_id: projectId, created_at: now() },
         ...startingAt(owner, lsn),
         parent_id: owner.id,
@@ -332,7 +331,6 @@ export class Branches {
         restricted: owner.restricted,
         ...retained,
       });
-      metadata.insert('branches', row);
       this.#catalog.inherit(id, owner, { branch: owner, keeper: owner, lsn, isHead: false });
       if (endpoint !== undefined) this.#endpoints.records.insert(metadata.byId('projects', projectId)!, id, endpoint);
       return operations.begin('create_branch', { projectId, branchId: id });
@@ -362,13 +360,7 @@ export class Branches {
     };
     return operations.run(operationId, work, {
       onFinished: (lsn) => {
-        const at = now();
-        metadata.update('branches', branchId, {
-          state: 'ready',
-          ancestor_lsn: lsn,
-          state_changed_at: at,
-          updated_at: at,
-        });
+        metadata.update('branches', branchId, readyFrom(lsn, now()));
         this.shardCopies.setReady(branch);
         own?.onFinished?.(lsn);
       },

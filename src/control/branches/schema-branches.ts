@@ -18,13 +18,14 @@ import { ownerOf } from '../access/access.ts';
 import { protectionOf } from '../access/restriction.ts';
 import { assertWithinSandbox } from '../access/sandbox-limits.ts';
 import { assertMayExpire, expiryAt } from './branch-expiry.ts';
-import { newBranchRow, startingAt } from './branch-row.ts';
+import { insertBranch, readyFrom, rootTimeline, startingAt } from './branch-row.ts';
 import { type BranchChange, type BranchCreateOptions, refuseUnsupported } from './branches.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import { areSeparate, type CopiedPoint } from '../endpoints/isolation.ts';
 import { newBranchId, newTimelineId } from '../core/ids.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
+import { postgresOf } from '../metadata/branch-versions.ts';
 import { heldBy } from '../metadata/conditions.ts';
 import type { BranchParts } from './branch-parts.ts';
 
@@ -64,17 +65,11 @@ export class SchemaBranches {
     const begun = metadata.transaction(() => {
       this.#parts.branches.ready(project.id, source.id);
       this.#parts.branches.refuseNameInUse(project.id, name);
-      const timelineId = newTimelineId();
-      const branch = newBranchRow({
+      const branch = insertBranch(metadata, {
         id,
         project_id: project.id,
-        timeline_id: timelineId,
-        // A schema-only branch shares no history with another timeline, so its row names its own timeline as the
-        // ancestor. Its history begins only once the schema has been copied into it.
-        ancestor_timeline_id: timelineId,
-        ancestor_lsn: 0,
-        pg_version: point.branch.pg_version,
-        pg_build: point.branch.pg_build,
+        ...rootTimeline(),
+        ...postgresOf(point.branch),
         name: name ?? id,
         init_source: 'schema-only',
         schema_source_id: source.id,
@@ -89,7 +84,6 @@ export class SchemaBranches {
         ...temporary,
         created_at: at,
       });
-      metadata.insert('branches', branch);
       assertMayExpire(metadata, branch);
       assertWithinSandbox(metadata, branch);
       const originalId = this.#insertOriginal(branch, source, point);
@@ -121,9 +115,7 @@ export class SchemaBranches {
     if (isAgain && row().kind === 'temporary') scope.adopt(row());
     await operations.run(operationId, (job) => this.copy(job, row(), original, isAgain), {
       onFinished: ({ endLsn, catalog }) => {
-        const at = now();
-        const change = { state: 'ready', ancestor_lsn: endLsn, state_changed_at: at, updated_at: at } as const;
-        metadata.update('branches', branchId, change);
+        metadata.update('branches', branchId, readyFrom(endLsn, now()));
         this.#parts.catalog.store(row(), catalog);
         this.#parts.branches.remove(original);
       },
@@ -138,22 +130,19 @@ export class SchemaBranches {
     const { branch: owner, lsn, isHead } = point;
     const { metadata } = this.#parts.context;
     const id = newBranchId();
-    metadata.insert(
-      'branches',
-      newBranchRow({
-        id,
-        project_id: branch.project_id,
-        ...startingAt(owner, lsn),
-        parent_id: source.id,
-        restricted: source.restricted,
-        name: `${source.name}, for the schema of ${branch.name}`,
-        catalog_is_seen: isHead && this.#parts.catalog.isInSync(source) ? 1 : 0,
-        kind: 'schema_source',
-        holder: branch.id,
-        deleted_at: branch.created_at,
-        created_at: branch.created_at,
-      }),
-    );
+    insertBranch(metadata, {
+      id,
+      project_id: branch.project_id,
+      ...startingAt(owner, lsn),
+      parent_id: source.id,
+      restricted: source.restricted,
+      name: `${source.name}, for the schema of ${branch.name}`,
+      catalog_is_seen: isHead && this.#parts.catalog.isInSync(source) ? 1 : 0,
+      kind: 'schema_source',
+      holder: branch.id,
+      deleted_at: branch.created_at,
+      created_at: branch.created_at,
+    });
     this.#parts.catalog.inherit(id, source, point);
     return id;
   }

@@ -21,7 +21,7 @@ import { db, lit } from '../metadata/query.ts';
 import { assertSchedule, lastDueMs } from './backup-schedule.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
 import type { PointOptions } from '../branches/branch-points.ts';
-import { newBranchRow, startingAt } from '../branches/branch-row.ts';
+import { insertBranch, startingAt } from '../branches/branch-row.ts';
 import type { BranchChange } from '../branches/branches.ts';
 import { sequenceOffsetAt } from '../branches/disjoint-sequences.ts';
 import { areSeparate, haveSameOwner, isDevBranch } from '../endpoints/isolation.ts';
@@ -88,7 +88,7 @@ export class Snapshots {
     const operationId = metadata.transaction(() => {
       const { restricted } = this.#parts.branches.refuseReplaced(branch);
       const snapshotId = newSnapshotId();
-      const row = newBranchRow({
+      insertBranch(metadata, {
         id,
         project_id: projectId,
         ...startingAt(point.branch, point.lsn),
@@ -107,7 +107,6 @@ export class Snapshots {
         deleted_at: at,
         created_at: at,
       });
-      metadata.insert('branches', row);
       this.#parts.catalog.inherit(id, branch, point);
       shardCopies.insert(id, point.cut);
       return operations.begin('snapshot', { projectId, branchId: id });
@@ -159,24 +158,21 @@ export class Snapshots {
     const begun = metadata.transaction(() => {
       const snapshot = this.get(project.id, snapshotId);
       this.#parts.branches.refuseNameInUse(project.id, options.name);
-      metadata.insert(
-        'branches',
-        newBranchRow({
-          id,
-          project_id: project.id,
-          ...startingAt(snapshot, snapshot.ancestor_lsn),
-          name: options.name ?? id,
-          catalog_is_seen: snapshot.catalog_is_seen,
-          disabled_subscriptions: snapshot.disabled_subscriptions,
-          ids_ahead: snapshot.ids_ahead,
-          restricted: snapshot.restricted,
-          copy_of: snapshot.parent_id,
-          restored_from: snapshotId,
-          restored_as: targetId,
-          restore_status: 'restored',
-          created_at: at,
-        }),
-      );
+      insertBranch(metadata, {
+        id,
+        project_id: project.id,
+        ...startingAt(snapshot, snapshot.ancestor_lsn),
+        name: options.name ?? id,
+        catalog_is_seen: snapshot.catalog_is_seen,
+        disabled_subscriptions: snapshot.disabled_subscriptions,
+        ids_ahead: snapshot.ids_ahead,
+        restricted: snapshot.restricted,
+        copy_of: snapshot.parent_id,
+        restored_from: snapshotId,
+        restored_as: targetId,
+        restore_status: 'restored',
+        created_at: at,
+      });
       this.#parts.catalog.inherit(id, snapshot, {
         branch: snapshot,
         keeper: snapshot,

@@ -15,14 +15,15 @@ import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { protectionOf } from '../access/restriction.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
-import { newBranchRow } from '../branches/branch-row.ts';
+import { insertBranch, rootTimeline } from '../branches/branch-row.ts';
 import { type BranchCreateOptions, refuseUnsupported } from '../branches/branches.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
-import { newBranchId, newTimelineId } from '../core/ids.ts';
+import { newBranchId } from '../core/ids.ts';
 import { usableMaskVersion } from '../core/rules-gate.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import { hasTransactionEnded } from '../merge/fast-forward-check.ts';
 import { lastRetained } from '../merge/merge-base.ts';
+import { postgresOf } from '../metadata/branch-versions.ts';
 import { isUnsettled } from '../metadata/managed-branches.ts';
 import type { BranchRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';
 import { requireClusterVersion } from '../metadata/settings.ts';
@@ -98,19 +99,17 @@ export class MaskedBranches {
     const { metadata, secrets, now } = context;
     this.requireSupported(source);
     refuseUnsupported({}, endpointOptions);
-    const [id, timelineId, at] = [newBranchId(), newTimelineId(), now()];
+    const [id, at] = [newBranchId(), now()];
     return metadata.transaction(() => {
       branches.refuseNameInUse(project.id, options.name);
-      const branch = newBranchRow({
+      const branch = insertBranch(metadata, {
         ...{ id, project_id: project.id, name: options.name ?? id, created_at: at, init_source: 'masked' },
-        ...{ timeline_id: timelineId, ancestor_timeline_id: timelineId, ancestor_lsn: 0 },
-        pg_version: source.pg_version,
-        pg_build: source.pg_build,
+        ...rootTimeline(),
+        ...postgresOf(source),
         annotation: JSON.stringify(options.annotation ?? {}),
         ...protectionOf(metadata, options),
         ...expiryAt(options.expires_at, at),
       });
-      metadata.insert('branches', branch);
       metadata.insert('masked_branches', {
         ...{ id, source_branch_id: source.id, refresh_seconds: options.refreshSeconds ?? null },
         sealed_secret: secrets.seal(randomBytes(32).toString('base64url'), secretContext(id)),

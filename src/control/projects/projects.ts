@@ -16,13 +16,13 @@ import { PG_VERSIONS } from '../../postgres/version.ts';
 import { assertAllowedIps } from '../../api/settings/allowed-ips.ts';
 import { assertStrictness } from '../access/restriction.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
-import { newBranchRow } from '../branches/branch-row.ts';
+import { insertBranch, rootTimeline } from '../branches/branch-row.ts';
 import { type NewRole, prepareRole } from '../endpoints/catalog.ts';
 import { changedDefaults, type SizeOptions } from '../endpoints/compute-size.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import { assertDatabaseName, assertRoleName, DEFAULT_DATABASE_NAME, DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
-import { newBranchId, newProjectId, newTenantId, newTimelineId } from '../core/ids.ts';
+import { newBranchId, newProjectId, newTenantId } from '../core/ids.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from '../core/pagination.ts';
 import { chooseBuild } from '../core/pg-builds.ts';
 import { type Postgres, postgresOf } from '../metadata/branch-versions.ts';
@@ -235,7 +235,6 @@ export class Projects {
     const { metadata, operations, now } = this.#parts.context;
     const projectId = newProjectId();
     const branchId = newBranchId();
-    const timelineId = newTimelineId();
     const createdAt = now();
     const project: ProjectRow = {
       id: projectId,
@@ -264,12 +263,13 @@ export class Projects {
       restricted_branching: 'maintainers',
       strict_restriction: 0,
     };
-    const branch = newBranchRow({
+    metadata.insert('projects', project);
+    changeQuota(metadata, projectHolder(projectId), readQuota(options.settings?.['quota'], QUOTA_PATH));
+    const branch = insertBranch(metadata, {
       id: branchId,
       project_id: projectId,
-      timeline_id: timelineId,
-      ancestor_timeline_id: ancestor?.timelineId ?? timelineId,
-      ancestor_lsn: ancestor?.lsn ?? 0,
+      ...rootTimeline(),
+      ...(ancestor && { ancestor_timeline_id: ancestor.timelineId, ancestor_lsn: ancestor.lsn }),
       ...postgres,
       name: options.branch?.name ?? DEFAULT_BRANCH_NAME,
       is_default: 1,
@@ -280,9 +280,6 @@ export class Projects {
       annotation: JSON.stringify(options.branch?.annotations ?? {}),
       created_at: createdAt,
     });
-    metadata.insert('projects', project);
-    changeQuota(metadata, projectHolder(projectId), readQuota(options.settings?.['quota'], QUOTA_PATH));
-    metadata.insert('branches', branch);
     this.#parts.catalog.insertRole(branch, role);
     const endpoint = this.#parts.endpoints.records.insert(project, branchId, {});
     return { project, branch, endpoint, operationId: operations.begin(kind, { projectId, branchId }) };
