@@ -54,10 +54,6 @@ export function maskedBranches(metadata: Metadata, projectId?: string): Masked[]
   return rows.map((mask) => ({ mask, branch: metadata.byId('branches', mask.id)! }));
 }
 
-export function updateMask(metadata: Metadata, id: string, change: Partial<MaskRow>): void {
-  metadata.run(db.updateTable('masked_branches').set(change).where('id', '=', id), id);
-}
-
 export function storedRules(metadata: Metadata, id: string): MaskRules | undefined {
   const { rules } = metadata.byId('masking_rules', id)!;
   return rules === null ? undefined : (JSON.parse(rules) as MaskRules);
@@ -90,11 +86,7 @@ export function storeRules(metadata: Metadata, id: string, rules: MaskRules, rev
     metadata.byId('masking_rules', id)!,
     { rules: JSON.stringify(rules), review: JSON.stringify(review) },
   ];
-  if (was.rules !== is.rules || was.review !== is.review) updateRules(metadata, id, is);
-}
-
-export function updateRules(metadata: Metadata, id: string, change: Partial<Row<'masking_rules'>>): void {
-  metadata.run(db.updateTable('masking_rules').set(change).where('id', '=', id), id);
+  if (was.rules !== is.rules || was.review !== is.review) metadata.update('masking_rules', id, is);
 }
 
 export function secretOf({ secrets }: ControlContext, { id, sealed_secret: sealed }: MaskRow): string {

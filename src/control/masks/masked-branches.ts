@@ -45,7 +45,6 @@ import {
   storedReview,
   storedRules,
   storeRules,
-  updateMask,
 } from './mask-records.ts';
 import { adoptProposedRules } from './proposed-rules.ts';
 import { recordRuleVersion } from './rule-versions.ts';
@@ -213,7 +212,7 @@ export class MaskedBranches {
     const { context, endpoints } = this.#parts;
     const { metadata, operations, now } = context;
     const { id } = masked.branch;
-    updateMask(metadata, id, { operation_id: running.id, started_at: now() });
+    metadata.update('masked_branches', id, { operation_id: running.id, started_at: now() });
     this.#running.set(id, running);
     const work = async () => {
       const run = await this.#bringUpToDate(masked, options, running).catch(async (error: unknown) => {
@@ -246,7 +245,7 @@ export class MaskedBranches {
       if (branch.state !== 'init') error = before === INTERRUPTED ? null : before;
       else this.#parts.branches.remove(branch);
     }
-    updateMask(metadata, id, { operation_id: null, ended_at: now(), error });
+    metadata.update('masked_branches', id, { operation_id: null, ended_at: now(), error });
   }
 
   async #bringUpToDate(masked: Masked, options: RefreshOptions, running: Job): Promise<MaskRun> {
@@ -289,7 +288,11 @@ export class MaskedBranches {
       storeRules(metadata, branch.id, rules, { lineage, tables: outcome.reviewedTables, maskVersion, acceptedTexts });
       dequeue();
       const { timelineId, lsn, atMs } = state;
-      updateMask(metadata, branch.id, { source_timeline_id: timelineId, source_lsn: lsn, source_at: atMs });
+      metadata.update('masked_branches', branch.id, {
+        source_timeline_id: timelineId,
+        source_lsn: lsn,
+        source_at: atMs,
+      });
     };
     const onWritten = (outcome: MaskOutcome, fromLsn: number) => {
       record(outcome);
