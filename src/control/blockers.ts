@@ -17,10 +17,10 @@ import {
   examineOwnership,
   examinePages,
   PAGESERVER,
+  READY_BRANCHES,
   unresponsiveFinding,
 } from './doctor.ts';
 import { labelOf } from './metadata/branch-labels.ts';
-import { db, lit } from './metadata/query.ts';
 
 const LISTING_LIFETIME_MS = 30_000;
 
@@ -80,12 +80,7 @@ export class Blockers {
 /** As in doctor.ts, a timeline counts as missing only if its branch exists both before and after the listing. */
 async function examineStorage(context: ControlContext): Promise<Blocker[]> {
   const { metadata, storage } = context;
-  const live = db
-    .selectFrom('branches')
-    .select(['id', 'timeline_id'])
-    .where('state', '=', lit('ready'))
-    .where('deleted_at', 'is', null);
-  const before = metadata.all(live);
+  const before = metadata.all(READY_BRANCHES);
   const { timelines, silent, safekeeperCount } = await storage.listTimelines();
   const stored = new Map(timelines.map((timeline) => [timeline.timelineId, timeline]));
   const breaksQuorum = (faultCount: number) => 2 * faultCount >= safekeeperCount;

@@ -42,17 +42,18 @@ const LOG_FAULTS = { missing: 'missing', damaged: 'corrupt', refused: 'not writa
 const GRACE_PERIOD_MS = 5 * 60_000;
 const SETTINGS_TIMEOUT_MS = 2_000;
 
+export const READY_BRANCHES = db
+  .selectFrom('branches')
+  .select(['id', 'timeline_id'])
+  .where('state', '=', lit('ready'))
+  .where('deleted_at', 'is', null);
+
 /** With `access`, the findings omit the stored errors that this caller may not see. */
 export async function examine(parts: BranchParts, repair: boolean, access?: Access): Promise<readonly Finding[]> {
   const { metadata, storage } = parts.context;
   const ofOwnership = examineOwnership(parts.context);
   if (ofOwnership.length > 0) return ofOwnership;
-  const live = db
-    .selectFrom('branches')
-    .select('timeline_id')
-    .where('state', '=', lit('ready'))
-    .where('deleted_at', 'is', null);
-  const liveBefore = new Set(metadata.all(live).map((row) => row.timeline_id));
+  const liveBefore = new Set(metadata.all(READY_BRANCHES).map((row) => row.timeline_id));
   const [found, ofObjectStore] = await Promise.all([storage.listTimelines(), examineObjectStore(storage)]);
   const memory = await parts.context.computes.memory();
   const { timelines, silent, safekeeperCount } = found;

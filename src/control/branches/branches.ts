@@ -419,14 +419,14 @@ export class Branches {
     const row = this.get(projectId, branchId);
     this.#refuseDelete(row, access);
     this.shardLocks.rejectBusy(row);
-    this.#context.metadata.run(
-      db
-        .updateTable('branches')
-        .set({ parent_id: row.parent_id, parent_lsn: null, parent_timestamp_us: null })
-        .where('parent_id', '=', row.id)
-        .where('kind', '=', lit('branch')),
-    );
+    this.reassignChildren(row);
     return row;
+  }
+
+  /** Gives the children of a branch that is being deleted to its parent. */
+  reassignChildren({ id, parent_id: parentId }: BranchRow): void {
+    const children = db.updateTable('branches').where('parent_id', '=', id).where('kind', '=', lit('branch'));
+    this.#context.metadata.run(children.set({ parent_id: parentId, parent_lsn: null, parent_timestamp_us: null }));
   }
 
   /**

@@ -95,13 +95,7 @@ export class DeletedBranches {
   }
 
   #row(projectId: string, branchId: string): BranchRow | undefined {
-    return this.#parts.context.metadata.get(
-      db
-        .selectFrom('branches')
-        .selectAll()
-        .where('project_id', '=', projectId)
-        .where('id', '=', branchId)
-        .where('recoverable_until', 'is not', null),
-    );
+    const row = this.#parts.context.metadata.byId('branches', branchId);
+    return row?.project_id === projectId && row.recoverable_until !== null ? row : undefined;
   }
 }

@@ -48,12 +48,7 @@ export class DeletedProjects {
 
   recover(projectId: string): ProjectRow {
     const { metadata, now } = this.#parts.context;
-    const recoverable = db
-      .selectFrom('projects')
-      .select('id')
-      .where('id', '=', projectId)
-      .where('recoverable_until', '>', now());
-    if (!metadata.has(recoverable)) {
+    if ((metadata.byId('projects', projectId)?.recoverable_until ?? 0) <= now()) {
       throw new StrataError('not-found', `there is no deleted project ${projectId} that can be recovered`);
     }
     return this.#change(projectId, { deleted_at: null, recoverable_until: null });

@@ -110,12 +110,8 @@ export class Projects {
   /** Like `get()`, but also returns a deleted project that can still be recovered. */
   kept(projectId: string): ProjectRow {
     const { metadata, now } = this.#parts.context;
-    const recoverable = db
-      .selectFrom('projects')
-      .selectAll()
-      .where('id', '=', projectId)
-      .where('recoverable_until', '>', now());
-    return metadata.get(recoverable) ?? this.get(projectId);
+    const row = metadata.byId('projects', projectId);
+    return row !== undefined && (row.recoverable_until ?? 0) > now() ? row : this.get(projectId);
   }
 
   count(): number {
