@@ -268,14 +268,18 @@ export class Control implements WakeService {
   /** Stops all that writes branches, deletes data or reads a source, because a recovery has replaced the platform. */
   #stopWork(): void {
     if (this.#isClosed) return;
+    this.#stopMonitors();
+    this.operations.inBackground('end of reclaiming', this.#reclaimer.close());
+    this.operations.inBackground('end of following', this.follows.reconciler.close());
+    this.endpoints.lifecycle.suspendAll(this.endpoints.records.awake());
+  }
+
+  #stopMonitors(): void {
     this.dueWork.close();
     this.#priority.close();
     this.endpoints.lifecycle.storageQuotas.close();
     this.masks.close();
     this.shards.monitor.close();
-    this.operations.inBackground('end of reclaiming', this.#reclaimer.close());
-    this.operations.inBackground('end of following', this.follows.reconciler.close());
-    this.endpoints.lifecycle.suspendAll(this.endpoints.records.awake());
   }
 
   /** Runs one check for idle endpoints. For tests. */
@@ -286,12 +290,8 @@ export class Control implements WakeService {
   /** Stops the monitors and waits for background work. The caller must stop the computes. */
   async close(): Promise<void> {
     this.#isClosed = true;
-    this.dueWork.close();
-    this.#priority.close();
-    this.endpoints.lifecycle.storageQuotas.close();
-    this.masks.close();
+    this.#stopMonitors();
     await this.follows.reconciler.close();
-    this.shards.monitor.close();
     await this.#reclaimer.close();
     await this.#idleMonitor.close();
     this.endpoints.lifecycle.close();
@@ -364,7 +364,7 @@ export class Control implements WakeService {
    * them by role. They are then known before the branch's first start, and even if the project stores no passwords.
    */
   async generatePasswords(branch: BranchRow): Promise<ReadonlyMap<string, string>> {
-    const { metadata, operations } = this.context;
+    const { metadata } = this.context;
     const names = new Set(this.catalog.databases(branch.id).map((database) => database.login_role));
     const unknown = this.catalog
       .roles(branch.id)
@@ -373,8 +373,7 @@ export class Control implements WakeService {
     metadata.transaction(() => roles.forEach((role) => this.catalog.setPassword(branch, role, true)));
     const writer = this.endpoints.records.writerOf(branch.id);
     if (roles.length > 0 && writer !== undefined && !this.endpoints.lifecycle.isAsleep(writer)) {
-      const operationId = operations.begin('apply_config', { projectId: branch.project_id, branchId: branch.id });
-      await this.endpoints.catalogSync.applyCatalog(branch, operationId);
+      await this.endpoints.catalogSync.applyCatalog(branch);
     }
     return new Map(roles.map(({ name, password }) => [name, password]));
   }

@@ -292,7 +292,7 @@ export class Follows {
     };
     await deviationRecorder(context, this.records, row)([]);
     const endWrites = () => storage.endWrites(branch.timeline_id);
-    return endpoints.catalogSync.restoreStopped([branch], endWrites, () => metadata.transaction(change));
+    return endpoints.catalogSync.restoreStopped([branch], endWrites, change);
   }
 
   /**

@@ -38,7 +38,7 @@ export async function replaceTimeline(parts: BranchParts, follow: FollowRow, emp
   await parts.endpoints.catalogSync.restoreStopped(
     [branch],
     async () => (branch.state === 'ready' ? storage.endWrites(branch.timeline_id) : undefined),
-    () => metadata.transaction(() => swap(parts, follow, other, empty)),
+    () => swap(parts, follow, other, empty),
   );
 }
 

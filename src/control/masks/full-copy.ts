@@ -111,12 +111,8 @@ async function createStaged(parts: MaskParts, scope: TemporaryScope, branch: Bra
     return row;
   });
   const { tenantId, timelineId, pgVersion, pgBuild } = specOf(parts, staged.id);
-  await storage.createTimeline({
-    tenantId,
-    timelineId,
-    pgVersion,
-    ancestor: await storage.ensureTemplate(pgVersion, pgBuild),
-  });
+  const ancestor = await storage.ensureTemplate(pgVersion, pgBuild);
+  await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor });
   return staged;
 }
 

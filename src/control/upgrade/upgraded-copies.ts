@@ -98,20 +98,12 @@ export class UpgradedCopies implements Disposable {
     const copy = this.#insert(point);
     const spec = this.#specOf(copy);
     const { tenantId, timelineId, pgVersion } = spec;
+    const timeline = { tenantId, timelineId, pgVersion, ancestor: point };
     await job.step('copy');
     let notes: readonly string[] = [];
     if (method === 'dump') await this.#dump(job, point, copy, true);
-    else if (method === 'reindex') await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor: point });
-    else
-      ({ notes } = await storage.upgrades!.createTimeline({
-        tenantId,
-        timelineId,
-        pgVersion,
-        fromBuild,
-        toBuild,
-        ancestor: point,
-        signal: job.signal,
-      }));
+    else if (method === 'reindex') await storage.createTimeline(timeline);
+    else ({ notes } = await storage.upgrades!.createTimeline({ ...timeline, fromBuild, toBuild, signal: job.signal }));
     await job.step('finish');
     await this.#withCompute(spec, async () => {
       if (method === 'reindex' || (method === 'pg_upgrade' && differences.losesLz4)) await this.#checkBuild(job, spec);
