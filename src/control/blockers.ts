@@ -19,6 +19,7 @@ import {
   lackingBuilds,
   missingBuildFinding,
   PAGESERVER,
+  READY_BRANCHES,
   unresponsiveFinding,
 } from './doctor.ts';
 import { labelOf } from './metadata/branch-labels.ts';
@@ -84,12 +85,7 @@ export class Blockers {
 /** As in doctor.ts, a timeline counts as missing only if its branch exists both before and after the listing. */
 async function examineStorage(context: ControlContext): Promise<Blocker[]> {
   const { metadata, storage } = context;
-  const live = db
-    .selectFrom('branches')
-    .select(['id', 'timeline_id'])
-    .where('state', '=', lit('ready'))
-    .where('deleted_at', 'is', null);
-  const before = metadata.all(live);
+  const before = metadata.all(READY_BRANCHES);
   const { timelines, silent, safekeeperCount } = await storage.listTimelines();
   const stored = new Map(timelines.map((timeline) => [timeline.timelineId, timeline]));
   const breaksQuorum = (faultCount: number) => 2 * faultCount >= safekeeperCount;
