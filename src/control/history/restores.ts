@@ -149,7 +149,7 @@ export async function finishRestore(parts: BranchParts, operationId: string, bac
   const { metadata, operations } = parts.context;
   const restore = unfinishedRestore(metadata, backupId)!;
   const row = (id: string) => metadata.byId('branches', id)!;
-  const backup = row(backupId);
+  const backup = row(restore.backup_id);
   const work = async (job: Job): Promise<void> => {
     await parts.branches.shardCopies.createTimelines(backup);
     // Send any WAL that only the stopped compute's disk has to the safekeepers, because the endpoint's next compute
