@@ -392,7 +392,7 @@ export class EndpointLifecycle {
    */
   remove(row: EndpointRow, { isStopped = false } = {}): EndpointChange & { readonly done: Promise<void> } {
     const { metadata, operations, now } = this.#context;
-    const change = { deleted_at: now(), pending_state: 'idle' } as const;
+    const change = { deleted_at: row.deleted_at ?? now(), pending_state: 'idle' } as const;
     const operationId = metadata.transaction(() => {
       metadata.update('endpoints', row.id, change);
       return operations.begin('suspend_compute', refsOf(row));
