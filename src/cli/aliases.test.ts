@@ -86,10 +86,26 @@ test('--branch is parsed like the first argument, wherever it stands', async () 
     ['--branch dev shards ls', 'shards list dev'],
     ['masks suggest --branch=dev', 'masks suggest dev'],
     ['branches rename review --branch dev', 'branches rename dev review'],
-    ['branches diff main --rows --branch dev', 'branches diff dev main --rows'],
+    ['branches diff --rows --branch dev', 'branches diff dev --rows'],
+    ['branches restore ^parent --at 1h --branch dev', 'branches restore dev ^parent --at 1h'],
     ['endpoints get --branch dev', 'endpoints show dev'],
     ['merge-requests create --title --branch --branch dev', 'merge-requests create dev --title --branch'],
   ] as const) {
     assert.deepEqual(await parse(option), await parse(argument), option);
+  }
+});
+
+test('--branch is rejected beside another branch', async () => {
+  await assert.rejects(parse('branches restore dev --branch main'), {
+    message:
+      'dev with --branch main is ambiguous: use "strata branches restore dev main" (the source branch is main) ' +
+      'or "strata branches restore main dev" (the source branch is dev)',
+  });
+  const program = await inertProgram();
+  for (const command of descendants(program)) {
+    const move = (...words: string[]) => moveBranch(program, [...fullName(command).split(' ').slice(1), ...words]);
+    const [first, second] = command.registeredArguments;
+    if (first?.name() !== 'branch' || !/(ID of .*|: a )branch/.test(second?.description ?? '')) continue;
+    assert.throws(() => move('a', '--branch', 'b'), /is ambiguous/, fullName(command));
   }
 });

@@ -42,3 +42,14 @@ test('unresponsive safekeepers stop work only if no majority is left', async (co
     'platform: storage is not responding, so connections and queries can wait',
   ]);
 });
+
+test("a production branch's missing build stops work, and only an admin sees its path", async (context) => {
+  await using api = new Api();
+  const { main, developer } = await team(api);
+  api.world.metadata.update('branches', main.branch, { pg_build: '/gone/bin' });
+  context.mock.method(api.world.computes, 'builds', async () => [{ name: 'npm', pgVersion: 17 }]);
+  assert.deepEqual(await blockersOf(api), ['branch main of project shop: its endpoints cannot start']);
+  assert.deepEqual(await blockersOf(api, developer), [
+    'branch main of project shop: its endpoints cannot start, because its Postgres build is missing',
+  ]);
+});

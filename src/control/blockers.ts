@@ -1,6 +1,6 @@
 /**
  * The findings of `strata doctor` that stop work: clients cannot connect, read or write. Every open console polls them,
- * so they start no compute, and all callers share one listing of storage.
+ * so they start no compute, and all callers share one listing of storage and of the Postgres builds.
  *
  * A caller who may not run `doctor` learns only the effect, and only for the branches that they can see.
  */
@@ -16,10 +16,14 @@ import {
   examineMemory,
   examineOwnership,
   examinePages,
+  lackingBuilds,
+  missingBuildFinding,
   PAGESERVER,
+  READY_BRANCHES,
   unresponsiveFinding,
 } from './doctor.ts';
 import { labelOf } from './metadata/branch-labels.ts';
+import type { BranchRow, Metadata } from './metadata/metadata.ts';
 import { db, lit } from './metadata/query.ts';
 
 const LISTING_LIFETIME_MS = 30_000;
@@ -34,7 +38,7 @@ interface Blocker {
 
 export class Blockers {
   readonly #parts: BranchParts;
-  #ofStorage: { readonly atMs: number; readonly found: Promise<readonly Blocker[]> } | undefined;
+  #listed: { readonly atMs: number; readonly found: Promise<readonly Blocker[]> } | undefined;
 
   constructor(parts: BranchParts) {
     this.#parts = parts;
@@ -43,8 +47,8 @@ export class Blockers {
   async list(access: Access): Promise<Finding[]> {
     const seesDetails = decide(access.principal, 'platform.read').outcome === 'allow';
     const { metadata } = this.#parts.context;
-    const ofStorage = await this.#recentOfStorage();
-    const findings = [...this.#current(), ...ofStorage].flatMap(({ finding, effect, branchId }): Finding[] => {
+    const listed = await this.#recentlyListed();
+    const findings = [...this.#current(), ...listed].flatMap(({ finding, effect, branchId }): Finding[] => {
       if (branchId !== undefined) {
         const branch = metadata.byId('branches', branchId);
         if (branch?.deleted_at !== null || !access.may('branch.read', branch)) return [];
@@ -68,24 +72,20 @@ export class Blockers {
     ];
   }
 
-  #recentOfStorage(): Promise<readonly Blocker[]> {
+  #recentlyListed(): Promise<readonly Blocker[]> {
     const { context } = this.#parts;
-    if (this.#ofStorage === undefined || Math.abs(context.now() - this.#ofStorage.atMs) >= LISTING_LIFETIME_MS) {
-      this.#ofStorage = { atMs: context.now(), found: examineStorage(context) };
+    if (this.#listed === undefined || Math.abs(context.now() - this.#listed.atMs) >= LISTING_LIFETIME_MS) {
+      const found = Promise.all([examineStorage(context), examineBuilds(context)]).then((lists) => lists.flat());
+      this.#listed = { atMs: context.now(), found };
     }
-    return this.#ofStorage.found;
+    return this.#listed.found;
   }
 }
 
 /** As in doctor.ts, a timeline counts as missing only if its branch exists both before and after the listing. */
 async function examineStorage(context: ControlContext): Promise<Blocker[]> {
   const { metadata, storage } = context;
-  const live = db
-    .selectFrom('branches')
-    .select(['id', 'timeline_id'])
-    .where('state', '=', lit('ready'))
-    .where('deleted_at', 'is', null);
-  const before = metadata.all(live);
+  const before = metadata.all(READY_BRANCHES);
   const { timelines, silent, safekeeperCount } = await storage.listTimelines();
   const stored = new Map(timelines.map((timeline) => [timeline.timelineId, timeline]));
   const breaksQuorum = (faultCount: number) => 2 * faultCount >= safekeeperCount;
@@ -102,11 +102,25 @@ async function examineStorage(context: ControlContext): Promise<Blocker[]> {
     ];
     const row = found.length === 0 ? undefined : metadata.byId('branches', id);
     if (row?.timeline_id !== timelineId) return [];
-    const about = `branch ${labelOf(metadata, row)} of project ${metadata.byId('projects', row.project_id)!.name}`;
-    const named = found.map((finding) => ({ ...finding, about }));
+    const named = found.map((finding) => ({ ...finding, about: nameOf(metadata, row) }));
     return withEffect(named, 'its storage has a fault, so connections and queries can fail', id);
   });
   return [...withEffect(ofServices, 'storage is not responding, so connections and queries can wait'), ...ofBranches];
+}
+
+async function examineBuilds(context: ControlContext): Promise<Blocker[]> {
+  const { metadata } = context;
+  const branches = metadata.all(db.selectFrom('branches').selectAll().where('pg_build', '!=', lit('npm')));
+  // A host that cannot list its builds must not hide the other findings.
+  const lacking = await lackingBuilds(context, branches).catch(() => []);
+  const effect = 'its endpoints cannot start, because its Postgres build is missing';
+  return lacking
+    .filter(({ id }) => metadata.byId('branches', id) !== undefined)
+    .flatMap((row) => withEffect([missingBuildFinding(nameOf(metadata, row), row)], effect, row.id));
+}
+
+function nameOf(metadata: Metadata, row: BranchRow): string {
+  return `branch ${labelOf(metadata, row)} of project ${metadata.byId('projects', row.project_id)!.name}`;
 }
 
 function withEffect(findings: readonly Finding[], effect: string, branchId?: string): Blocker[] {

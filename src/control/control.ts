@@ -46,9 +46,9 @@ import { deleteExpired } from './history/expired-branches.ts';
 import { PinnedMergeBases } from './history/pinned-merge-bases.ts';
 import { PastBranches } from './history/past-branches.ts';
 import { PastEndpoints } from './history/past-endpoints.ts';
-import { RecoveredShards } from './history/recovered-shards.ts';
-import { Restores } from './history/restores.ts';
+import { alignRecoveredShards } from './history/recovered-shards.ts';
 import { Snapshots } from './history/snapshots.ts';
+import { holdInterruptedCopies } from './masks/interrupted-copy.ts';
 import { MaskedBranches } from './masks/masked-branches.ts';
 import { MergeRequests } from './merge/merge-requests.ts';
 import { DeletedProjects } from './projects/deleted-projects.ts';
@@ -67,7 +67,6 @@ import { currentLayout } from './metadata/shard-layouts.ts';
 import type { BranchRow, EndpointRow, RoleRow, Metadata } from './metadata/metadata.ts';
 import { Upgrades } from './upgrade/upgrades.ts';
 import { importAuditFile } from './audit/audit-file.ts';
-import { auditAutomaticChange, projectRemoval } from './audit/automatic-changes.ts';
 import { buildRecorder, recordBuilds, trackOwnBuilds } from './core/pg-builds.ts';
 
 const OWN_BUILDS_INTERVAL_MS = 30_000;
@@ -104,7 +103,6 @@ export class Control implements WakeService {
   readonly branches: Branches;
   readonly deletedBranches: DeletedBranches;
   readonly schemaBranches: SchemaBranches;
-  readonly restores: Restores;
   readonly snapshots: Snapshots;
   readonly shards: Shards;
   readonly upgrades: Upgrades;
@@ -123,7 +121,6 @@ export class Control implements WakeService {
   readonly pastBranches: PastBranches;
   readonly mergeRequests = new MergeRequests(this);
   readonly masks = new MaskedBranches(this);
-  readonly #recoveredShards = new RecoveredShards(this);
   readonly #idleMonitor: IdleMonitor;
   #ownBuildsDueMs = 0;
   readonly #reclaimer: SpaceReclaimer;
@@ -138,17 +135,16 @@ export class Control implements WakeService {
     this.catalog = new Catalog(context);
     this.endpoints = createEndpoints(context, this.catalog);
     this.branches = new Branches(context, this.catalog, this.endpoints);
-    this.deletedBranches = new DeletedBranches(context, this.branches, this.endpoints);
+    this.deletedBranches = new DeletedBranches(this);
     const { storageQuotas, computeQuotas } = this.endpoints.lifecycle;
     storageQuotas.purge = (branch) => this.deletedBranches.purge(branch, 'quota');
     this.quotaReport = new QuotaReport(context.metadata, storageQuotas, computeQuotas);
-    this.catalogChanges = new CatalogChanges(context, this.catalog, this.branches, this.endpoints);
-    this.schemaBranches = new SchemaBranches(context, this.catalog, this.branches, this.endpoints);
-    this.restores = new Restores(context, this.catalog, this.branches, this.endpoints);
-    this.snapshots = new Snapshots(context, this.catalog, this.branches, this.endpoints);
-    this.projects = new Projects(context, this.catalog, this.branches, this.endpoints);
-    this.deletedProjects = new DeletedProjects(context, this.branches, this.endpoints);
-    this.imports = new Imports(context, this.projects, this.deletedProjects, this.branches, this.endpoints);
+    this.catalogChanges = new CatalogChanges(this);
+    this.schemaBranches = new SchemaBranches(this);
+    this.snapshots = new Snapshots(this);
+    this.projects = new Projects(this);
+    this.deletedProjects = new DeletedProjects(this);
+    this.imports = new Imports(this);
     this.apiKeys = new ApiKeys(context.metadata, apiKeyFile, context.now);
     this.shards = new Shards(this);
     this.upgrades = new Upgrades(this);
@@ -175,7 +171,8 @@ export class Control implements WakeService {
       'upkeep of merge requests': () => this.mergeRequests.look(),
       'following of sources': () => this.follows.reconciler.reconcile(),
       'refreshes of masked branches': () => this.masks.look(),
-      'alignment of recovered shards': () => this.#recoveredShards.retry(),
+      'alignment of recovered shards': () =>
+        context.operations.attempt('alignment of recovered shards', 0, () => alignRecoveredShards(this)),
       'recording of builds': () => {
         if (!context.config.hasStandbys) return;
         context.operations.inBackground('recording of builds', recordDueBuilds());
@@ -218,7 +215,7 @@ export class Control implements WakeService {
       await trackOwnBuilds(this.context);
     }
     await recoverJobs(this);
-    await this.#recoveredShards.align();
+    await alignRecoveredShards(this);
     // Resend each project's retention period, because a crash may have prevented storage from receiving a change. This
     // runs in the background, because the call for a project without a pageserver blocks until its timeout.
     const projectIds = metadata.all(db.selectFrom('projects').select('id')).map(({ id }) => id);
@@ -232,7 +229,7 @@ export class Control implements WakeService {
     this.#resumeDeletions();
     this.endpoints.lifecycle.temporary.removeUnused();
     this.#removeIncomplete();
-    this.masks.holdInterrupted();
+    holdInterruptedCopies(this);
     this.branches.temporary.sweep();
     this.masks.look();
     this.shards.sweep();
@@ -271,14 +268,18 @@ export class Control implements WakeService {
   /** Stops all that writes branches, deletes data or reads a source, because a recovery has replaced the platform. */
   #stopWork(): void {
     if (this.#isClosed) return;
+    this.#stopMonitors();
+    this.operations.inBackground('end of reclaiming', this.#reclaimer.close());
+    this.operations.inBackground('end of following', this.follows.reconciler.close());
+    this.endpoints.lifecycle.suspendAll(this.endpoints.records.awake());
+  }
+
+  #stopMonitors(): void {
     this.dueWork.close();
     this.#priority.close();
     this.endpoints.lifecycle.storageQuotas.close();
     this.masks.close();
     this.shards.monitor.close();
-    this.operations.inBackground('end of reclaiming', this.#reclaimer.close());
-    this.operations.inBackground('end of following', this.follows.reconciler.close());
-    this.endpoints.lifecycle.suspendAll(this.endpoints.records.awake());
   }
 
   /** Runs one check for idle endpoints. For tests. */
@@ -289,12 +290,8 @@ export class Control implements WakeService {
   /** Stops the monitors and waits for background work. The caller must stop the computes. */
   async close(): Promise<void> {
     this.#isClosed = true;
-    this.dueWork.close();
-    this.#priority.close();
-    this.endpoints.lifecycle.storageQuotas.close();
-    this.masks.close();
+    this.#stopMonitors();
     await this.follows.reconciler.close();
-    this.shards.monitor.close();
     await this.#reclaimer.close();
     await this.#idleMonitor.close();
     this.endpoints.lifecycle.close();
@@ -346,11 +343,11 @@ export class Control implements WakeService {
     roleName: string,
   ): Promise<{ role: RoleRow; password: string; operationId: string }> {
     const { metadata, operations } = this.context;
-    await this.endpoints.catalogSync.refreshOrWake(this.catalogChanges.changeable(projectId, branchId));
+    await this.endpoints.catalogSync.refreshOrWake(this.branches.changeable(projectId, branchId));
     this.catalog.loginRole(branchId, roleName);
     const renewed = await prepareRole(roleName);
     const { branch, operationId } = metadata.transaction(() => {
-      const row = this.catalogChanges.changeable(projectId, branchId);
+      const row = this.branches.changeable(projectId, branchId);
       this.catalog.role(branchId, roleName);
       this.catalog.setPassword(row, renewed);
       return { branch: row, operationId: operations.begin('apply_config', { projectId, branchId }) };
@@ -367,7 +364,7 @@ export class Control implements WakeService {
    * them by role. They are then known before the branch's first start, and even if the project stores no passwords.
    */
   async generatePasswords(branch: BranchRow): Promise<ReadonlyMap<string, string>> {
-    const { metadata, operations } = this.context;
+    const { metadata } = this.context;
     const names = new Set(this.catalog.databases(branch.id).map((database) => database.login_role));
     const unknown = this.catalog
       .roles(branch.id)
@@ -376,8 +373,7 @@ export class Control implements WakeService {
     metadata.transaction(() => roles.forEach((role) => this.catalog.setPassword(branch, role, true)));
     const writer = this.endpoints.records.writerOf(branch.id);
     if (roles.length > 0 && writer !== undefined && !this.endpoints.lifecycle.isAsleep(writer)) {
-      const operationId = operations.begin('apply_config', { projectId: branch.project_id, branchId: branch.id });
-      await this.endpoints.catalogSync.applyCatalog(branch, operationId);
+      await this.endpoints.catalogSync.applyCatalog(branch);
     }
     return new Map(roles.map(({ name, password }) => [name, password]));
   }
@@ -500,11 +496,8 @@ export class Control implements WakeService {
     for (const project of metadata.all(incomplete)) {
       const { id, name } = project;
       try {
-        if (this.deletedProjects.keepIfBranched(id)) continue;
+        if (!this.deletedProjects.removeUnfinished(project)) continue;
         log.info({ projectId: id, name }, 'removing a project whose import did not finish');
-        auditAutomaticChange(this.context, 'unfinished import', projectRemoval(project), () =>
-          this.deletedProjects.remove(id),
-        );
       } catch (error) {
         log.error({ err: error, projectId: id }, 'could not remove an incomplete project; the next start will retry');
       }
@@ -512,7 +505,7 @@ export class Control implements WakeService {
   }
 
   #resumeDeletions(): void {
-    const { metadata, operations } = this.context;
+    const { metadata } = this.context;
     this.branches.resumeDeletions();
     const endpoints = metadata.all(
       db
@@ -522,13 +515,6 @@ export class Control implements WakeService {
         .where('endpoints.deleted_at', 'is not', null)
         .where((eb) => eb('branches.deleted_at', 'is', null).or(IS_SHARD)),
     );
-    for (const endpoint of endpoints) {
-      const refs = { projectId: endpoint.project_id, branchId: endpoint.branch_id, endpointId: endpoint.id };
-      const operationId = operations.begin('suspend_compute', refs);
-      operations.inBackground(
-        `removal of endpoint ${endpoint.id}`,
-        this.endpoints.lifecycle.finishDelete(operationId, endpoint),
-      );
-    }
+    for (const endpoint of endpoints) this.endpoints.lifecycle.remove(endpoint);
   }
 }

@@ -42,17 +42,18 @@ const LOG_FAULTS = { missing: 'missing', damaged: 'corrupt', refused: 'not writa
 const GRACE_PERIOD_MS = 5 * 60_000;
 const SETTINGS_TIMEOUT_MS = 2_000;
 
+export const READY_BRANCHES = db
+  .selectFrom('branches')
+  .select(['id', 'timeline_id'])
+  .where('state', '=', lit('ready'))
+  .where('deleted_at', 'is', null);
+
 /** With `access`, the findings omit the stored errors that this caller may not see. */
 export async function examine(parts: BranchParts, repair: boolean, access?: Access): Promise<readonly Finding[]> {
   const { metadata, storage } = parts.context;
   const ofOwnership = examineOwnership(parts.context);
   if (ofOwnership.length > 0) return ofOwnership;
-  const live = db
-    .selectFrom('branches')
-    .select('timeline_id')
-    .where('state', '=', lit('ready'))
-    .where('deleted_at', 'is', null);
-  const liveBefore = new Set(metadata.all(live).map((row) => row.timeline_id));
+  const liveBefore = new Set(metadata.all(READY_BRANCHES).map((row) => row.timeline_id));
   const [found, ofObjectStore] = await Promise.all([storage.listTimelines(), examineObjectStore(storage)]);
   const memory = await parts.context.computes.memory();
   const { timelines, silent, safekeeperCount } = found;
@@ -89,7 +90,7 @@ export async function examine(parts: BranchParts, repair: boolean, access?: Acce
     ...examineOperations(parts, access),
     ...examineMasks(parts.context),
     ...(await examineUnknown(storage, timelines, new Set(branches.map((row) => row.timeline_id)))),
-    ...(await examineBuilds(parts.context, branches, nameOf)),
+    ...(await lackingBuilds(parts.context, branches)).map((row) => missingBuildFinding(nameOf(row), row)),
     ...ofObjectStore,
     ...(await examineUploads(storage)),
     ...(await examineReferenceCopies(parts, nameOf)),
@@ -124,26 +125,22 @@ export async function restartAdvice({ context, endpoints }: BranchParts): Promis
   return (await Promise.all(rows.filter((row) => row.size_cu === null).map(advise))).flat();
 }
 
-/** Reports the production branches whose build no host has. npm's and the image's builds come with Strata. */
-async function examineBuilds(
-  context: ControlContext,
-  branches: readonly BranchRow[],
-  nameOf: (row: BranchRow) => string,
-): Promise<Finding[]> {
+/** Returns the production branches whose build no host has. npm's and the image's builds come with Strata. */
+export async function lackingBuilds(context: ControlContext, branches: readonly BranchRow[]): Promise<BranchRow[]> {
   const examined = branches.filter((row) => isProductionHome(row) && row.deleted_at === null);
   const recorded = examined.filter(({ pg_build: name }) => name !== null && name !== 'npm' && name !== 'image');
   const builds = recorded.length === 0 ? [] : await knownBuilds(context, undefined, true);
   // No build is listed while an agent does not answer.
   if (builds.length === 0) return [];
   const present = builds.filter(({ state }) => state !== 'installable');
-  return recorded
-    .filter((row) => !present.some(({ name, pgVersion }) => name === row.pg_build && pgVersion === row.pg_version))
-    .map((row) => ({
-      about: nameOf(row),
-      problem: 'its endpoints cannot start',
-      next_step: describeUnavailableBuild(row.pg_version, row.pg_build!),
-      is_mended: false,
-    }));
+  return recorded.filter(
+    (row) => !present.some(({ name, pgVersion }) => name === row.pg_build && pgVersion === row.pg_version),
+  );
+}
+
+export function missingBuildFinding(about: string, row: BranchRow): Finding {
+  const advice = describeUnavailableBuild(row.pg_version, row.pg_build!);
+  return { about, problem: 'its endpoints cannot start', next_step: advice, is_mended: false };
 }
 
 export function examineOwnership({ ownership }: ControlContext): readonly Finding[] {

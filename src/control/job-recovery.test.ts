@@ -2,6 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
 import { World } from '../../test/harness/fake-world.ts';
+import { restoreBranch } from './history/restores.ts';
 import { db } from './metadata/query.ts';
 
 test('the unfinished operations of releases without kinds are recovered', async () => {
@@ -11,7 +12,7 @@ test('the unfinished operations of releases without kinds are recovered', async 
   const { branch: dev } = await control.branches.create(project, { name: 'dev' }, []);
   await control.operations.idle();
   world.storage.createTimeline = world.storage.importTimeline = () => new Promise<never>(() => {});
-  void control.restores.restore(project, dev.id, { source_branch_id: main.id, preserve_under_name: 'before' });
+  void restoreBranch(control, project.id, dev.id, { source_branch_id: main.id, preserve_under_name: 'before' });
   void control.schemaBranches.create(project, { name: 'schema' }, []);
   void control.snapshots.create(project.id, main.id, {});
   const imported = await control.imports.begin({ data_directory: '/data' });

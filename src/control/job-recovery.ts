@@ -3,20 +3,16 @@
  * cleanup here: the sweepers remove their temporary branches and unused shards.
  */
 import { JOB_KINDS, type JobKind } from '../api/jobs/job-kinds.ts';
-import type { Branches } from './branches/branches.ts';
+import type { BranchParts } from './branches/branch-parts.ts';
 import type { SchemaBranches } from './branches/schema-branches.ts';
-import type { ControlContext } from './core/context.ts';
 import type { Follows } from './follow/follows.ts';
-import type { Restores } from './history/restores.ts';
+import { finishRestore, unfinishedRestore } from './history/restores.ts';
 import type { MaskedBranches } from './masks/masked-branches.ts';
 import type { OperationRow } from './metadata/metadata.ts';
 import type { Imports } from './projects/imports.ts';
 
-interface RecoveryParts {
-  readonly context: ControlContext;
-  readonly branches: Branches;
+interface RecoveryParts extends BranchParts {
   readonly schemaBranches: SchemaBranches;
-  readonly restores: Restores;
   readonly imports: Imports;
   readonly masks: MaskedBranches;
   readonly follows: Follows;
@@ -35,7 +31,7 @@ const RECOVERIES: Readonly<Record<JobKind, Recovery>> = {
   create_branch: create,
   snapshot: create,
   snapshot_restore: create,
-  restore: ({ restores }, row) => restores.finish(row.id, restores.underWay(row.branch_id!)!),
+  restore: (parts, row) => finishRestore(parts, row.id, row.branch_id!),
   // This starts computes and can be slow, so the platform does not wait for it.
   schema_copy: ({ context, schemaBranches }, row) =>
     context.operations.inBackground('schema copy', schemaBranches.finish(row.id, row.branch_id!, true)),
@@ -95,7 +91,7 @@ function kindOf(parts: RecoveryParts, { id, kind, action, branch_id: branchId }:
   if (action === 'import_data') return 'directory_import';
   if (action === 'apply_schema_from_branch') return 'merge';
   if (action !== 'create_branch') return action;
-  if (parts.restores.underWay(branchId!) !== undefined) return 'restore';
+  if (unfinishedRestore(metadata, branchId!) !== undefined) return 'restore';
   return metadata.byId('branches', branchId)?.init_source === 'schema-only' ? 'schema_copy' : action;
 }
 

@@ -5,68 +5,31 @@
 import { join } from 'node:path';
 import type { FastifyInstance } from 'fastify';
 import type { JobRunner } from '../api/jobs/job.ts';
-import type { Agent } from '../api/agent.ts';
-import type { BackupAdmin, BackupMonitor, HoldShards } from '../api/backups.ts';
+import type { HoldShards } from '../api/backups.ts';
 import type { ComputeSizes } from '../api/settings/compute-sizes.ts';
-import type { TrustedProxies } from '../api/settings/trusted-proxies.ts';
-import type { SafekeeperAdmin, Storage } from '../api/control.ts';
-import type { DatabaseImportAdmin } from '../api/database-imports.ts';
-import type { StorageTools } from '../api/cluster/storage-tools.ts';
-import type { NodeAdmin } from '../api/cluster/node-admin.ts';
 import type { WakeService } from '../api/wake.ts';
 import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
-import type { LogSource } from '../base/disk/log-directory.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
-import type { Logger } from '../base/log.ts';
-import type { Metric } from '../base/metrics.ts';
-import type { RecoveryKeyAdmin } from './admin/recovery-key-routes.ts';
 import { uploadMetrics } from './usage/upload-report.ts';
 import { readResources, resourceMetrics } from './admission/resource-report.ts';
 import { BranchRecycler, type RecyclerParts } from './branches/branch-recycler.ts';
-import { Control } from './control.ts';
-import type { ControlConfig } from './core/context.ts';
+import { Control, type ControlOptions } from './control.ts';
 import { otherBuildNotes } from './core/pg-builds.ts';
 import type { StoreOwnership } from './core/store-ownership.ts';
 import { followMetrics } from './follow/follow-status.ts';
 import { Gateways, type GatewaysOptions } from './gateways/gateways.ts';
 import { sizeMetric } from './endpoints/compute-size.ts';
-import { createApiServer } from './http/server.ts';
+import { createApiServer, type PlatformAdmin } from './http/server.ts';
 import { Autoscaler } from './scaling/autoscaler.ts';
-import type { Metadata } from './metadata/metadata.ts';
 import { Consumption } from './usage/consumption.ts';
 import { MetricHistory } from './usage/metric-history.ts';
 import { Accounts, type AccountsConfig } from './users/accounts.ts';
 
-export interface ControlRoleConfig {
-  /** The metadata database. The caller must close it, because stopping the control plane does not. */
-  readonly metadata: Metadata;
-  readonly dataDirectory: string;
-  readonly storage: Storage;
-  readonly agent: Agent;
+export interface ControlRoleConfig extends Omit<ControlOptions, 'now'> {
   readonly sizes: ComputeSizes;
   readonly disk: DiskMonitor;
   readonly ownership: StoreOwnership | undefined;
-  readonly config: ControlConfig;
   readonly accounts: AccountsConfig;
-  readonly log: Logger;
-}
-
-/** The administrative functions outside the control plane that the HTTP API exposes, such as backups and logs. */
-export interface PlatformAdmin {
-  readonly safekeepers: SafekeeperAdmin;
-  readonly backups: BackupAdmin;
-  readonly recoveryKeys?: RecoveryKeyAdmin;
-  readonly scheduledBackups?: BackupMonitor | undefined;
-  readonly databaseImports: DatabaseImportAdmin;
-  readonly readMetrics: () => Promise<readonly Metric[]>;
-  readonly logs: LogSource;
-  /** Returns the kinds of problem that the platform's other processes have, for `/health`. */
-  readonly problems?: () => readonly string[];
-  /** Manages the nodes of a cluster. Absent on a single machine. */
-  readonly nodes?: NodeAdmin;
-  /** Gives CLI commands access to the storage services of a multi-host cluster. Absent on a single machine. */
-  readonly tools?: StorageTools;
-  readonly trustedProxies?: TrustedProxies | undefined;
 }
 
 export const FIRST_PROJECT_NAME = 'first';

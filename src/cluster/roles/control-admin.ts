@@ -5,7 +5,7 @@ import { logDirectory, type LogSource } from '../../base/disk/log-directory.ts';
 import { StrataError } from '../../base/errors.ts';
 import { gauge } from '../../base/metrics.ts';
 import { within } from '../../base/time-limit.ts';
-import type { PlatformAdmin } from '../../control/main.ts';
+import type { PlatformAdmin } from '../../control/http/server.ts';
 import { processMetrics } from '../../orchestration/metrics.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import { healthMetrics, problemKinds } from './control-health.ts';

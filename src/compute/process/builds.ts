@@ -3,7 +3,7 @@
  *
  * `--pg-bin-dir` decides for its major, and STRATA_PG_ROOT for all majors. Otherwise the distribution's build, or else
  * conda-forge's, is chosen if it is installed, has every feature of npm's, and is not an earlier minor release. npm's
- * remains, because it needs nothing but npm. docs/guides/postgres-builds.md has the result for each major.
+ * remains, because it needs nothing but npm. docs/guides/postgres-builds.md compares the builds.
  *
  * STRATA_PG_BUILDS lists the origins that Strata may choose without being asked. The default is all of them.
  */

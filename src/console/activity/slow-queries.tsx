@@ -8,6 +8,7 @@ import { api } from '../api.ts';
 import { formatDuration } from '../format.ts';
 import { Command } from '../parts/command.tsx';
 import { Dialog } from '../parts/dialog.tsx';
+import { waitForOperations } from '../parts/jobs.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { runSql, SqlFailure } from '../sql/run-sql.ts';
 
@@ -21,8 +22,6 @@ const STATEMENTS = `
     ORDER BY total_exec_time DESC LIMIT 50`;
 /** SQLSTATEs meaning that pg_stat_statements is not installed (42P01) or its library is not loaded (55000). */
 const NOT_COUNTED = new Set(['42P01', '55000']);
-
-const POLL_INTERVAL_MS = 200;
 
 interface SlowQueriesProps {
   readonly project: Project;
@@ -56,7 +55,8 @@ export function SlowQueries({ project, branch, uri }: SlowQueriesProps) {
         project: project.id,
         endpoint: endpoint.id,
       });
-      for (const { id } of operations) await finished(project.id, id);
+      // The old Postgres might still answer queries until the restart has finished.
+      await waitForOperations(operations);
     }
     await refetch();
   };
@@ -125,18 +125,4 @@ export function SlowQueries({ project, branch, uri }: SlowQueriesProps) {
       )}
     </section>
   );
-}
-
-/**
- * Polls until an operation has finished. The caller uses this to wait out a compute restart, during which the old
- * Postgres might still answer queries.
- */
-async function finished(project: string, operation: string): Promise<void> {
-  for (;;) {
-    const response = await api.request('GET /projects/:project/operations/:operation', { project, operation });
-    const { status, error } = response.operation;
-    if (status === 'finished') return;
-    if (status === 'failed') throw new Error(error ?? 'Could not start the endpoint.');
-    await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
-  }
 }

@@ -196,7 +196,7 @@ function ProtectBranch({ branch, onClose }: ActionProps) {
     >
       <p>
         {protects
-          ? `Nobody can then delete ${branch.name} or its project, and the console’s editors are locked for it.`
+          ? `Strata then refuses to delete ${branch.name} or its project, and the console locks its editors.`
           : `Protection then no longer prevents the deletion of ${branch.name}, or locks the console’s editors.`}
       </p>
     </Dialog>

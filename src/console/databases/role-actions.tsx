@@ -4,14 +4,12 @@ import { useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { Database } from '../../api/v2/databases.ts';
-import type { Operation } from '../../api/v2/operations.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import type { Role } from '../../api/v2/roles.ts';
 import { api } from '../api.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { TextField } from '../parts/field.tsx';
-
-const OPERATION_POLL_MS = 100;
+import { waitForOperations } from '../parts/jobs.tsx';
 
 interface ActionProps {
   readonly project: Project;
@@ -30,19 +28,6 @@ export const ROLE_ACTIONS = {
 } as const satisfies Record<string, ComponentType<ActionProps>>;
 
 export type RoleAction = keyof typeof ROLE_ACTIONS;
-
-async function waitForOperations(project: Project, operations: readonly Operation[]): Promise<void> {
-  for (let operation of operations) {
-    while (operation.status !== 'finished') {
-      if (operation.status === 'failed') throw new Error(operation.error ?? `operation ${operation.id} failed`);
-      await new Promise((resolve) => setTimeout(resolve, OPERATION_POLL_MS));
-      ({ operation } = await api.request('GET /projects/:project/operations/:operation', {
-        project: project.id,
-        operation: operation.id,
-      }));
-    }
-  }
-}
 
 function CreateRole({ branch, onPassword, onClose }: ActionProps) {
   const [name, setName] = useState('');
@@ -74,7 +59,7 @@ function CreateRole({ branch, onPassword, onClose }: ActionProps) {
   );
 }
 
-function ResetPassword({ project, branch, role, onPassword, onClose }: ActionProps) {
+function ResetPassword({ branch, role, onPassword, onClose }: ActionProps) {
   const { name } = role!;
   const reset = async () => {
     const changed = await api.request('POST /projects/:project/branches/:branch/roles/:role/reset_password', {
@@ -83,7 +68,7 @@ function ResetPassword({ project, branch, role, onPassword, onClose }: ActionPro
     });
     // Wait for the operation before showing the new password, because the password works only afterwards. Show it even
     // if the wait fails, because it cannot be retrieved later.
-    await waitForOperations(project, changed.operations).finally(() => onPassword(name, changed.role.password!));
+    await waitForOperations(changed.operations).finally(() => onPassword(name, changed.role.password!));
   };
   return (
     <Dialog

@@ -7,6 +7,8 @@ import { api, useApi } from '../api.ts';
 import { Command } from './command.tsx';
 import { Failure } from './notice.tsx';
 
+const POLL_INTERVAL_MS = 100;
+
 /** Lists the running operations of all projects, and the latest ones of the platform. */
 export function useOperations() {
   return useApi('GET /operations', {}, ({ operations }) => operations.some(isLongJob));
@@ -15,6 +17,20 @@ export function useOperations() {
 export function isLongJob(operation: Operation): boolean {
   const traits: JobTraits | undefined = JOB_KINDS[operation.kind as JobKind];
   return isRunning(operation) && traits !== undefined && traits.isShort !== true;
+}
+
+/** Polls until the operations have finished, and rejects if one fails. */
+export async function waitForOperations(operations: readonly Operation[]): Promise<void> {
+  for (let operation of operations) {
+    while (operation.status !== 'finished') {
+      if (operation.status === 'failed') throw new Error(operation.error ?? `operation ${operation.id} failed`);
+      await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
+      ({ operation } = await api.request('GET /projects/:project/operations/:operation', {
+        project: operation.project_id,
+        operation: operation.id,
+      }));
+    }
+  }
 }
 
 export function RunningJobs({ matches }: { readonly matches: (job: Operation) => boolean }) {

@@ -33,9 +33,11 @@ export function denialMessage(denial: Denial): string {
   const who = `API key ${key.id} (${key.name})`;
   if (reach !== undefined) {
     const cause = subject.startsWith('project') ? 'has a restricted branch' : 'is restricted';
-    if (isRestricted) return `${subject} ${cause}: ${INSTEAD[action] ?? ASK}`;
+    const effect = `so ${attempt} ${role === 'sandboxKey' ? 'is not allowed' : 'requires the role maintainer'}`;
+    if (isRestricted) return `${subject} ${cause}, ${effect}: ${INSTEAD[action] ?? ASK}`;
     const owner = role === 'sandboxKey' ? who : user?.name;
-    return `${subject} does not belong to ${owner}: ${INSTEAD[action] ?? `use a branch of your own, or ${ASK}`}`;
+    const advice = INSTEAD[action] ?? `use a branch of your own, or ${ASK}`;
+    return `${subject} does not belong to ${owner}, ${effect}: ${advice}`;
   }
   if (role === 'readKey' || role === 'metricsKey') {
     const scope = reachOf('readKey', action) === undefined ? 'all' : 'read';

@@ -50,7 +50,14 @@ test('a restricted branch that is created with an expiration time is not protect
   const expires_at = new Date(api.world.nowMs + 60_000).toISOString();
   const { branch } = await addBranch(api, project, { restricted: true, expires_at }, maintainer);
   const path = `/projects/${project}/branches/${branch}`;
-  await api.refused(403, ['is restricted'], 'GET', `${path}/compare_rows`, undefined, developer.headers);
+  await api.refused(
+    403,
+    ['is restricted, so reading rows requires the role maintainer'],
+    'GET',
+    `${path}/compare_rows`,
+    undefined,
+    developer.headers,
+  );
   await api.ok(200, 'DELETE', path, undefined, maintainer.headers);
 });
 

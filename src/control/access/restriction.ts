@@ -11,7 +11,7 @@
 import { StrataError } from '../../base/errors.ts';
 import type { BranchRow, Metadata, ProjectRow } from '../metadata/metadata.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { requireClusterVersion } from '../metadata/settings.ts';
 import { homeOf, isShard } from '../metadata/shard-layouts.ts';
 import { heldBy } from '../metadata/conditions.ts';
 
@@ -43,8 +43,7 @@ export function assertStrictness(metadata: Metadata, project: ProjectRow): void 
         'run "strata projects update" with --restricted-branching maintainers, or with --no-strict',
     );
   }
-  const obstacle = clusterVersionObstacle(metadata, STRICT_CLUSTER_VERSION);
-  if (obstacle !== undefined) throw new StrataError('conflict', `cannot use strict mode yet, because ${obstacle}`);
+  requireClusterVersion(metadata, STRICT_CLUSTER_VERSION, 'use strict mode');
 }
 
 /** Returns the branch, followed by the branch of which it is a copy, and so on. */
@@ -110,8 +109,7 @@ export function protectionOf(
     const step = 'also set restricted to false, as "strata branches unrestrict --unprotect" does';
     throw new StrataError('conflict', `a restricted branch is always protected: ${step}`);
   }
-  const obstacle = asked.restricted === true ? clusterVersionObstacle(metadata, CLUSTER_VERSION) : undefined;
-  if (obstacle !== undefined) throw new StrataError('conflict', `cannot restrict a branch yet, because ${obstacle}`);
+  if (asked.restricted === true) requireClusterVersion(metadata, CLUSTER_VERSION, 'restrict a branch');
   return { protected: isProtected ? 1 : 0, restricted: isRestricted ? 1 : 0 };
 }
 

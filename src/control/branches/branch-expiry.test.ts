@@ -2,6 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fails, World } from '../../../test/harness/fake-world.ts';
 import { DEV_BRANCH_ANNOTATION } from '../../api/settings/dev-branches.ts';
+import { restoreBranch } from '../history/restores.ts';
 import type { EndpointRow } from '../metadata/metadata.ts';
 
 const HOUR_MS = 3_600_000;
@@ -75,7 +76,7 @@ test('resetting a branch restarts its time to live', async () => {
   await using _ = world;
   world.nowMs += HOUR_MS;
   await world.control.operations.idle();
-  const reset = await world.control.restores.restore(project, branch.id, { source_branch_id: main.id });
+  const reset = await restoreBranch(world.control, project.id, branch.id, { source_branch_id: main.id });
   assert.equal(reset.branch.expires_at, world.nowMs + 2 * HOUR_MS);
   assert.equal(reset.backup.expires_at, branch.expires_at);
 });

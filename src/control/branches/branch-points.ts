@@ -24,6 +24,7 @@ import type { BranchRow, RestoreRow } from '../metadata/metadata.ts';
 import { formatTimestampMs, formatTimestampUs } from '../core/timestamps.ts';
 import { isShard } from '../metadata/shard-layouts.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
+import { readableBackupsOf } from '../metadata/conditions.ts';
 import { refreshAround } from '../metadata/managed-branches.ts';
 import { followOfTimeline, uncopiedError } from '../metadata/follows.ts';
 
@@ -185,17 +186,7 @@ export class BranchPoints {
    */
   outside(branch: BranchRow, lsn: Lsn, retained: TimelineStatus): StrataError {
     const where = lsn < retained.oldestLsn ? 'before the beginning' : 'in the future';
-    const backup = this.#context.metadata.get(
-      db
-        .selectFrom('restores')
-        .innerJoin('branches', 'branches.id', 'backup_id')
-        .selectAll('branches')
-        .where('branch_id', '=', branch.id)
-        .where('restored_at', 'is not', null)
-        .where('deleted_at', 'is', null)
-        .orderBy('restored_at', 'desc')
-        .limit(lit(1)),
-    );
+    const backup = this.#context.metadata.get(readableBackupsOf(branch.id).limit(lit(1)));
     const advice = backup === undefined ? '' : `; the history from before the restore is in branch ${backup.name}`;
     return new StrataError(
       'bad-request',

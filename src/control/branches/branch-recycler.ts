@@ -5,11 +5,9 @@
  * unchanged. Discarding the compute then discards every change. The branch gets a new endpoint, so that a connection
  * string of the previous test cannot reach the next one.
  */
-import type { ControlContext } from '../core/context.ts';
-import type { Catalog } from '../endpoints/catalog.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { EndpointRow } from '../metadata/metadata.ts';
 import { db, type Parameter, prepared } from '../metadata/query.ts';
+import type { BranchParts } from './branch-parts.ts';
 
 /**
  * The branch columns to ignore when checking whether a test has changed its branch. Renewing the branch's expiry or
@@ -21,10 +19,7 @@ const childrenOf = prepared((timelineId: Parameter<string>) =>
   db.selectFrom('branches').select('id').where('ancestor_timeline_id', '=', timelineId),
 );
 
-export interface RecyclerParts {
-  readonly context: ControlContext;
-  readonly catalog: Catalog;
-  readonly endpoints: Endpoints;
+export interface RecyclerParts extends Omit<BranchParts, 'branches'> {
   /** Resolves to true if neither the pageserver nor a safekeeper has WAL of the timeline. */
   readonly isUnwritten: (timelineId: string) => Promise<boolean>;
 }

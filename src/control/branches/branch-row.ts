@@ -1,6 +1,8 @@
 /** Builds the metadata row of a new branch, with defaults for the omitted columns. */
+import type { Lsn } from '../../postgres/lsn.ts';
 import { newTimelineId } from '../core/ids.ts';
-import type { BranchRow } from '../metadata/metadata.ts';
+import { postgresOf } from '../metadata/branch-versions.ts';
+import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
 
 type RequiredColumn =
@@ -56,4 +58,35 @@ export function newBranchRow(row: Pick<BranchRow, RequiredColumn> & Partial<Bran
     recoverable_until: null,
     ...row,
   };
+}
+
+export function insertBranch(metadata: Metadata, columns: Parameters<typeof newBranchRow>[0]): BranchRow {
+  const row = newBranchRow(columns);
+  metadata.insert('branches', row);
+  return row;
+}
+
+/**
+ * Returns the columns of a new timeline that shares no history with another. It names itself as its ancestor, and its
+ * first LSN is not known until it has been filled.
+ */
+export function rootTimeline() {
+  const timelineId = newTimelineId();
+  return { timeline_id: timelineId, ancestor_timeline_id: timelineId, ancestor_lsn: 0 };
+}
+
+/** Returns the columns of a branch whose timeline starts at `lsn` in that of `owner`. */
+export function startingAt(owner: BranchRow, lsn: Lsn) {
+  return { ancestor_timeline_id: owner.timeline_id, ancestor_lsn: lsn, ...postgresOf(owner) };
+}
+
+/** Returns the columns that describe a branch's timeline. They move with it when two branches swap timelines. */
+export function timelineColumns(row: BranchRow) {
+  const { timeline_id, ancestor_timeline_id, ancestor_lsn, inherited_secrets, isolated_lsn } = row;
+  return { timeline_id, ancestor_timeline_id, ancestor_lsn, inherited_secrets, isolated_lsn, ...postgresOf(row) };
+}
+
+/** Returns the columns of a new branch whose timeline is complete, and has its own history from `lsn` on. */
+export function readyFrom(lsn: Lsn, atMs: number) {
+  return { state: 'ready', ancestor_lsn: lsn, state_changed_at: atMs, updated_at: atMs } as const;
 }

@@ -32,8 +32,8 @@ import { RestrictedRows } from './restricted-rows.ts';
 import { ShardCopies } from './shard-copies.ts';
 import { type CopyPoint, ShardCuts } from './shard-cuts.ts';
 import { ShardLocks } from './shard-locks.ts';
-import { newBranchRow } from './branch-row.ts';
-import { BranchPoints, type PointInHistory, type PointOptions } from './branch-points.ts';
+import { insertBranch, readyFrom, startingAt } from './branch-row.ts';
+import { BranchPoints, type PointOptions } from './branch-points.ts';
 import { assertMayExpire, expiryAt } from './branch-expiry.ts';
 import { forgetCacheGroups } from '../access/cache-sharing.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
@@ -217,6 +217,13 @@ export class Branches {
     return branch;
   }
 
+  /** Returns the branch, or throws `locked` while it is being created or any kind of restore is running. */
+  changeable(projectId: string, branchId: string): BranchRow {
+    const branch = this.ready(projectId, branchId);
+    this.#endpoints.catalogSync.locks.refuseRestored(branch);
+    return branch;
+  }
+
   /**
    * Reads a branch's metadata row again after an `await`; `before` is the row as read earlier. Throws `conflict` if a
    * snapshot restore has replaced the branch meanwhile, because its name and endpoints then belong to another branch.
@@ -229,11 +236,6 @@ export class Branches {
       `a snapshot restore of branch ${before.name} was finalized during this request, ` +
         'so nothing was changed: try again',
     );
-  }
-
-  /** Resolves a point in the branch's history: its head, an LSN or a time. */
-  async point(projectId: string, branchId: string, at: PointOptions): Promise<PointInHistory> {
-    return this.points.find(this.ready(projectId, branchId), at);
   }
 
   /**
@@ -268,13 +270,10 @@ export class Branches {
     const begun = metadata.transaction(() => {
       this.refuseReplaced(parent);
       this.refuseNameInUse(project.id, options.name);
-      const branch = newBranchRow({
+      const branch = insertBranch(metadata, {
         id,
         project_id: project.id,
-        ancestor_timeline_id: point.branch.timeline_id,
-        ancestor_lsn: point.lsn,
-        pg_version: point.branch.pg_version,
-        pg_build: point.branch.pg_build,
+        ...startingAt(point.branch, point.lsn),
         parent_id: parent.id,
         parent_lsn: point.lsn,
         parent_timestamp_us: point.timestampUs ?? null,
@@ -292,7 +291,6 @@ export class Branches {
         ...(expiry ?? { expires_at: parent.expires_at, ttl_seconds: parent.ttl_seconds }),
         created_at: createdAt,
       });
-      metadata.insert('branches', branch);
       assertMayExpire(metadata, branch);
       assertWithinSandbox(metadata, branch);
       // For a point-in-time connection, copy the roles and passwords of the branch that the client named, even if the
@@ -325,20 +323,14 @@ export class Branches {
       if (owner === undefined)
         throw new StrataError('unavailable', 'a required branch was removed concurrently: try again');
       const { project_id: projectId } = owner;
-      const row = newBranchRow({
+      insertBranch(metadata, {
         ...{ id, name: id, project_id: projectId, created_at: now() },
-        ...{
-          ancestor_timeline_id: owner.timeline_id,
-          ancestor_lsn: lsn,
-          pg_version: owner.pg_version,
-          pg_build: owner.pg_build,
-          parent_id: owner.id,
-          parent_lsn: lsn,
-          restricted: owner.restricted,
-          ...retained,
-        },
+        ...startingAt(owner, lsn),
+        parent_id: owner.id,
+        parent_lsn: lsn,
+        restricted: owner.restricted,
+        ...retained,
       });
-      metadata.insert('branches', row);
       this.#catalog.inherit(id, owner, { branch: owner, keeper: owner, lsn, isHead: false });
       if (endpoint !== undefined) this.#endpoints.records.insert(metadata.byId('projects', projectId)!, id, endpoint);
       return operations.begin('create_branch', { projectId, branchId: id });
@@ -368,13 +360,7 @@ export class Branches {
     };
     return operations.run(operationId, work, {
       onFinished: (lsn) => {
-        const at = now();
-        metadata.update('branches', branchId, {
-          state: 'ready',
-          ancestor_lsn: lsn,
-          state_changed_at: at,
-          updated_at: at,
-        });
+        metadata.update('branches', branchId, readyFrom(lsn, now()));
         this.shardCopies.setReady(branch);
         own?.onFinished?.(lsn);
       },
@@ -433,14 +419,14 @@ export class Branches {
     const row = this.get(projectId, branchId);
     this.#refuseDelete(row, access);
     this.shardLocks.rejectBusy(row);
-    this.#context.metadata.run(
-      db
-        .updateTable('branches')
-        .set({ parent_id: row.parent_id, parent_lsn: null, parent_timestamp_us: null })
-        .where('parent_id', '=', row.id)
-        .where('kind', '=', lit('branch')),
-    );
+    this.reassignChildren(row);
     return row;
+  }
+
+  /** Gives the children of a branch that is being deleted to its parent. */
+  reassignChildren({ id, parent_id: parentId }: BranchRow): void {
+    const children = db.updateTable('branches').where('parent_id', '=', id).where('kind', '=', lit('branch'));
+    this.#context.metadata.run(children.set({ parent_id: parentId, parent_lsn: null, parent_timestamp_us: null }));
   }
 
   /**

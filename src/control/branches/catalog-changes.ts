@@ -7,14 +7,12 @@ import type { CatalogChange } from '../../api/control.ts';
 import type { ImportedGrant } from '../../api/v2/imports.ts';
 import { StrataError } from '../../base/errors.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
-import type { Branches } from './branches.ts';
-import { type Catalog, type ListedDatabase, prepareRole } from '../endpoints/catalog.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
-import type { ControlContext } from '../core/context.ts';
+import { type ListedDatabase, prepareRole } from '../endpoints/catalog.ts';
 import { assertDatabaseName, assertRoleName, isClusterDatabase, isReservedRole } from '../core/identifiers.ts';
 import { currentLayout, servingShards } from '../metadata/shard-layouts.ts';
 import type { BranchRow, RoleRow } from '../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
+import type { BranchParts } from './branch-parts.ts';
 import { changeOnAllShards, concernsAllShards, rejectShardedDatabase } from './shard-catalogs.ts';
 
 const GRANTS_CLUSTER_VERSION = 10;
@@ -32,23 +30,10 @@ export interface DatabaseChange {
 }
 
 export class CatalogChanges {
-  readonly #context: ControlContext;
-  readonly #catalog: Catalog;
-  readonly #branches: Branches;
-  readonly #endpoints: Endpoints;
+  readonly #parts: BranchParts;
 
-  constructor(context: ControlContext, catalog: Catalog, branches: Branches, endpoints: Endpoints) {
-    this.#context = context;
-    this.#catalog = catalog;
-    this.#branches = branches;
-    this.#endpoints = endpoints;
-  }
-
-  /** Returns the branch, or throws `locked` while it is being created or any kind of restore is running. */
-  changeable(projectId: string, branchId: string): BranchRow {
-    const branch = this.#branches.ready(projectId, branchId);
-    this.#endpoints.catalogSync.locks.refuseRestored(branch);
-    return branch;
+  constructor(parts: BranchParts) {
+    this.#parts = parts;
   }
 
   /** Creates a role with the privileges of a project owner. The role gets a random password unless it cannot log in. */
@@ -58,23 +43,23 @@ export class CatalogChanges {
     { name, no_login: cannotLogIn = false }: { readonly name: string; readonly no_login?: boolean },
   ): Promise<RoleChange> {
     assertRoleName(name);
-    const branch = this.changeable(projectId, branchId);
+    const branch = this.#parts.branches.changeable(projectId, branchId);
     if (cannotLogIn) {
       const role = { name, scramVerifier: '', cannotLogIn } as const;
       const operationId = await this.#change(branch, { kind: 'create-role', role });
-      return { role: this.#catalog.role(branchId, name), operationIds: [operationId] };
+      return { role: this.#parts.catalog.role(branchId, name), operationIds: [operationId] };
     }
     const made = await prepareRole(name);
-    this.#catalog.keepPassword(branch, made);
+    this.#parts.catalog.keepPassword(branch, made);
     try {
       const role = { name, scramVerifier: made.verifier };
       const operationId = await this.#change(branch, { kind: 'create-role', role });
-      return { role: this.#catalog.role(branchId, name), password: made.password, operationIds: [operationId] };
+      return { role: this.#parts.catalog.role(branchId, name), password: made.password, operationIds: [operationId] };
     } catch (error) {
       // Discard the stored password only for errors that prove that the role was not created. After any other error,
       // the role may exist with this password.
       if (error instanceof StrataError && ['conflict', 'locked'].includes(error.code))
-        this.#catalog.forgetPassword(branch, made);
+        this.#parts.catalog.forgetPassword(branch, made);
       throw error;
     }
   }
@@ -82,7 +67,7 @@ export class CatalogChanges {
   /** Drops a role. Returns undefined if it does not exist. */
   async deleteRole(projectId: string, branchId: string, name: string): Promise<RoleChange | undefined> {
     const branch = await this.#refreshCatalog(projectId, branchId);
-    const role = this.#catalog.roles(branchId).find((each) => each.name === name);
+    const role = this.#parts.catalog.roles(branchId).find((each) => each.name === name);
     if (role === undefined) {
       if (isReservedRole(name)) throw belongsToPlatform('role', name);
       return undefined;
@@ -98,10 +83,10 @@ export class CatalogChanges {
   ): Promise<DatabaseChange> {
     assertDatabaseName(name);
     const branch = await this.#refreshCatalog(projectId, branchId);
-    const owner = this.#catalog.role(branchId, ownerName);
+    const owner = this.#parts.catalog.role(branchId, ownerName);
     const change = { kind: 'create-database', name, ownerName: owner.name } as const;
     const operationId = await this.#change(branch, change);
-    return { database: this.#catalog.database(branchId, name), operationIds: [operationId] };
+    return { database: this.#parts.catalog.database(branchId, name), operationIds: [operationId] };
   }
 
   /** Renames a database, changes its owner, or both. */
@@ -113,23 +98,23 @@ export class CatalogChanges {
   ): Promise<DatabaseChange> {
     const branch = await this.#refreshCatalog(projectId, branchId);
     if (isClusterDatabase(name)) throw belongsToPlatform('database', name);
-    const database = this.#catalog.database(branchId, name);
+    const database = this.#parts.catalog.database(branchId, name);
     const newName = asked.name === name ? undefined : asked.name;
     if (newName !== undefined) assertDatabaseName(newName);
-    const ownerName = asked.owner_name && this.#catalog.role(branchId, asked.owner_name).name;
+    const ownerName = asked.owner_name && this.#parts.catalog.role(branchId, asked.owner_name).name;
     if (newName === undefined && ownerName === undefined) return { database, operationIds: [] };
     const change = { kind: 'change-database', name, newName, ownerName } as const;
     const operationId = await this.#change(branch, change, () => {
-      if (newName !== undefined) this.#catalog.renameDatabase(database.id, newName);
+      if (newName !== undefined) this.#parts.catalog.renameDatabase(database.id, newName);
     });
-    return { database: this.#catalog.database(branchId, newName ?? name), operationIds: [operationId] };
+    return { database: this.#parts.catalog.database(branchId, newName ?? name), operationIds: [operationId] };
   }
 
   /** Drops a database. Returns undefined if it does not exist. */
   async deleteDatabase(projectId: string, branchId: string, name: string): Promise<DatabaseChange | undefined> {
     const branch = await this.#refreshCatalog(projectId, branchId);
     if (isClusterDatabase(name)) throw belongsToPlatform('database', name);
-    const database = this.#catalog.databases(branchId).find((each) => each.name === name);
+    const database = this.#parts.catalog.databases(branchId).find((each) => each.name === name);
     if (database === undefined) return undefined;
     const operationId = await unlessGone(this.#change(branch, { kind: 'drop-database', name }));
     return operationId === undefined ? undefined : { database, operationIds: [operationId] };
@@ -137,22 +122,22 @@ export class CatalogChanges {
 
   /** Applies the grants of an import that need Strata's role. Resolves to whether each was applied in full. */
   async applyGrants(projectId: string, branchId: string, database: string, grants: readonly ImportedGrant[]) {
-    const { metadata, computeAdmin } = this.#context;
+    const { metadata, computeAdmin } = this.#parts.context;
     const branch = await this.#refreshCatalog(projectId, branchId);
     if (isClusterDatabase(database)) throw belongsToPlatform('database', database);
-    this.#catalog.database(branchId, database);
+    this.#parts.catalog.database(branchId, database);
     const obstacle = clusterVersionObstacle(metadata, GRANTS_CLUSTER_VERSION);
     if (obstacle !== undefined) {
       throw new StrataError('conflict', `cannot restore privileges in branch ${branch.name}, because ${obstacle}`);
     }
-    return this.#endpoints.lifecycle.withAwakeCompute(branch, ({ id }) =>
+    return this.#parts.endpoints.lifecycle.withAwakeCompute(branch, ({ id }) =>
       computeAdmin.applyGrants(id, database, grants),
     );
   }
 
   async #refreshCatalog(projectId: string, branchId: string): Promise<BranchRow> {
-    const branch = this.changeable(projectId, branchId);
-    await this.#endpoints.catalogSync.refreshOrFail(branch);
+    const branch = this.#parts.branches.changeable(projectId, branchId);
+    await this.#parts.endpoints.catalogSync.refreshOrFail(branch);
     return branch;
   }
 
@@ -161,21 +146,22 @@ export class CatalogChanges {
    * have started since the request arrived.
    */
   #change({ project_id: projectId, id }: BranchRow, change: CatalogChange, also?: () => void): Promise<string> {
-    const { metadata, computeAdmin } = this.#context;
-    const { catalogSync } = this.#endpoints;
-    const { shardLocks } = this.#branches;
+    const { metadata, computeAdmin } = this.#parts.context;
+    const { catalogSync } = this.#parts.endpoints;
+    const { shardLocks } = this.#parts.branches;
     const apply = async (): Promise<string> => {
-      const home = this.changeable(projectId, id);
+      const home = this.#parts.branches.changeable(projectId, id);
       requireAllowed(metadata, home, 'change_catalog');
       const [layout, others] = [currentLayout(metadata, home), servingShards(metadata, home)];
       if (layout !== undefined) rejectShardedDatabase(home, layout, change);
       const run = (homeId: string) =>
         others.length > 0 && concernsAllShards(layout!, change)
-          ? changeOnAllShards(this.#context, this.#endpoints, { homeId, others }, change)
+          ? changeOnAllShards(this.#parts.context, this.#parts.endpoints, { homeId, others }, change)
           : computeAdmin.changeCatalog(homeId, change);
       return catalogSync.changeCatalog(home, run, also);
     };
-    const isSharded = shardLocks.hasOperation(id) || currentLayout(metadata, this.changeable(projectId, id));
+    const isSharded =
+      shardLocks.hasOperation(id) || currentLayout(metadata, this.#parts.branches.changeable(projectId, id));
     return isSharded ? shardLocks.holdingLayout(id, apply) : apply();
   }
 }

@@ -18,17 +18,16 @@ import { ownerOf } from '../access/access.ts';
 import { protectionOf } from '../access/restriction.ts';
 import { assertWithinSandbox } from '../access/sandbox-limits.ts';
 import { assertMayExpire, expiryAt } from './branch-expiry.ts';
-import { newBranchRow } from './branch-row.ts';
-import { type BranchChange, type BranchCreateOptions, type Branches, refuseUnsupported } from './branches.ts';
-import type { Catalog } from '../endpoints/catalog.ts';
-import type { ControlContext } from '../core/context.ts';
+import { insertBranch, readyFrom, rootTimeline, startingAt } from './branch-row.ts';
+import { type BranchChange, type BranchCreateOptions, refuseUnsupported } from './branches.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
 import { areSeparate, type CopiedPoint } from '../endpoints/isolation.ts';
 import { newBranchId, newTimelineId } from '../core/ids.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
+import { postgresOf } from '../metadata/branch-versions.ts';
 import { heldBy } from '../metadata/conditions.ts';
+import type { BranchParts } from './branch-parts.ts';
 
 interface SchemaCopy {
   readonly catalog: ClusterCatalog;
@@ -37,16 +36,10 @@ interface SchemaCopy {
 }
 
 export class SchemaBranches {
-  readonly #context: ControlContext;
-  readonly #catalog: Catalog;
-  readonly #branches: Branches;
-  readonly #endpoints: Endpoints;
+  readonly #parts: BranchParts;
 
-  constructor(context: ControlContext, catalog: Catalog, branches: Branches, endpoints: Endpoints) {
-    this.#context = context;
-    this.#catalog = catalog;
-    this.#branches = branches;
-    this.#endpoints = endpoints;
+  constructor(parts: BranchParts) {
+    this.#parts = parts;
   }
 
   /** Creates a schema-only branch. Resolves once the schema has been copied. */
@@ -57,29 +50,26 @@ export class SchemaBranches {
     temporary?: Pick<BranchRow, 'id' | 'kind' | 'holder'>,
   ): Promise<BranchChange> {
     refuseUnsupported(options, endpointOptions);
-    const { metadata, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#parts.context;
     const { parent_id: sourceId, parent_lsn: lsn, parent_timestamp: timestamp, name } = options;
-    this.#branches.refuseNameInUse(project.id, name);
-    const source = this.#branches.ready(project.id, sourceId ?? this.#branches.defaultBranch(project.id).id);
-    await this.#endpoints.catalogSync.look(source.id);
-    const point = await this.#branches.points.find(source, { lsn, timestamp });
+    this.#parts.branches.refuseNameInUse(project.id, name);
+    const source = this.#parts.branches.ready(
+      project.id,
+      sourceId ?? this.#parts.branches.defaultBranch(project.id).id,
+    );
+    await this.#parts.endpoints.catalogSync.look(source.id);
+    const point = await this.#parts.branches.points.find(source, { lsn, timestamp });
     const id = temporary?.id ?? newBranchId();
     const at = now();
     const expiry = expiryAt(options.expires_at, at);
     const begun = metadata.transaction(() => {
-      this.#branches.ready(project.id, source.id);
-      this.#branches.refuseNameInUse(project.id, name);
-      const timelineId = newTimelineId();
-      const branch = newBranchRow({
+      this.#parts.branches.ready(project.id, source.id);
+      this.#parts.branches.refuseNameInUse(project.id, name);
+      const branch = insertBranch(metadata, {
         id,
         project_id: project.id,
-        timeline_id: timelineId,
-        // A schema-only branch shares no history with another timeline, so its row names its own timeline as the
-        // ancestor. Its history begins only once the schema has been copied into it.
-        ancestor_timeline_id: timelineId,
-        ancestor_lsn: 0,
-        pg_version: point.branch.pg_version,
-        pg_build: point.branch.pg_build,
+        ...rootTimeline(),
+        ...postgresOf(point.branch),
         name: name ?? id,
         init_source: 'schema-only',
         schema_source_id: source.id,
@@ -94,20 +84,19 @@ export class SchemaBranches {
         ...temporary,
         created_at: at,
       });
-      metadata.insert('branches', branch);
       assertMayExpire(metadata, branch);
       assertWithinSandbox(metadata, branch);
       const originalId = this.#insertOriginal(branch, source, point);
-      if (areSeparate(metadata, branch, this.#branches.get(project.id, source.id))) {
+      if (areSeparate(metadata, branch, this.#parts.branches.get(project.id, source.id))) {
         // Replace the credentials before they are copied, so that they never reach the new branch's history.
-        for (const each of [originalId, id]) this.#catalog.isolate(each, 'all', () => false);
+        for (const each of [originalId, id]) this.#parts.catalog.isolate(each, 'all', () => false);
       }
-      const endpoints = endpointOptions.map((each) => this.#endpoints.records.insert(project, id, each));
+      const endpoints = endpointOptions.map((each) => this.#parts.endpoints.records.insert(project, id, each));
       return { endpoints, operationId: operations.begin('schema_copy', { projectId: project.id, branchId: id }) };
     });
     await this.finish(begun.operationId, id, false);
     return {
-      branch: this.#branches.get(project.id, id),
+      branch: this.#parts.branches.get(project.id, id),
       endpoints: begun.endpoints,
       operationIds: [begun.operationId],
     };
@@ -118,74 +107,52 @@ export class SchemaBranches {
    * is true if an earlier attempt may have left a partial schema.
    */
   async finish(operationId: string, branchId: string, isAgain: boolean): Promise<void> {
-    const { metadata, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#parts.context;
     const row = () => metadata.byId('branches', branchId)!;
     const original = metadata.get(heldBy('schema_source', branchId))!;
-    const project = metadata.byId('projects', original.project_id)!;
     // A crash has ended the scope of a temporary branch. The sweeper must not remove it while this copy writes to it.
-    using scope = this.#branches.temporary.scope('read');
+    using scope = this.#parts.branches.temporary.scope('read');
     if (isAgain && row().kind === 'temporary') scope.adopt(row());
-    await operations.run(operationId, (job) => this.copy(job, project, row(), original, isAgain), {
+    await operations.run(operationId, (job) => this.copy(job, row(), original, isAgain), {
       onFinished: ({ endLsn, catalog }) => {
-        const at = now();
-        const change = { state: 'ready', ancestor_lsn: endLsn, state_changed_at: at, updated_at: at } as const;
-        metadata.update('branches', branchId, change);
-        this.#catalog.store(row(), catalog);
-        this.#branches.remove(original);
+        metadata.update('branches', branchId, readyFrom(endLsn, now()));
+        this.#parts.catalog.store(row(), catalog);
+        this.#parts.branches.remove(original);
       },
       onFailed: () => {
-        this.#branches.remove(row());
-        this.#branches.remove(original);
+        this.#parts.branches.remove(row());
+        this.#parts.branches.remove(original);
       },
     });
   }
 
   #insertOriginal(branch: BranchRow, source: BranchRow, point: CopiedPoint): string {
     const { branch: owner, lsn, isHead } = point;
-    const { metadata } = this.#context;
+    const { metadata } = this.#parts.context;
     const id = newBranchId();
-    metadata.insert(
-      'branches',
-      newBranchRow({
-        id,
-        project_id: branch.project_id,
-        ancestor_timeline_id: owner.timeline_id,
-        ancestor_lsn: lsn,
-        pg_version: owner.pg_version,
-        pg_build: owner.pg_build,
-        parent_id: source.id,
-        restricted: source.restricted,
-        name: `${source.name}, for the schema of ${branch.name}`,
-        catalog_is_seen: isHead && this.#catalog.isInSync(source) ? 1 : 0,
-        kind: 'schema_source',
-        holder: branch.id,
-        deleted_at: branch.created_at,
-        created_at: branch.created_at,
-      }),
-    );
-    this.#catalog.inherit(id, source, point);
+    insertBranch(metadata, {
+      id,
+      project_id: branch.project_id,
+      ...startingAt(owner, lsn),
+      parent_id: source.id,
+      restricted: source.restricted,
+      name: `${source.name}, for the schema of ${branch.name}`,
+      catalog_is_seen: isHead && this.#parts.catalog.isInSync(source) ? 1 : 0,
+      kind: 'schema_source',
+      holder: branch.id,
+      deleted_at: branch.created_at,
+      created_at: branch.created_at,
+    });
+    this.#parts.catalog.inherit(id, source, point);
     return id;
   }
 
   /** Creates the timeline of `branch`, and copies the schema of the internal branch `original` into it. */
-  async copy(
-    job: Job,
-    project: ProjectRow,
-    branch: BranchRow,
-    original: BranchRow,
-    isAgain: boolean,
-  ): Promise<SchemaCopy> {
-    const { metadata, storage, computes, merger } = this.#context;
-    const { tenant_id: tenantId } = project;
-    const { pg_version: pgVersion } = original;
-    const specs = [original, branch].map((each) => {
-      const spec = this.#endpoints.specs.specOf(project, each, `ep-${each.id}`);
-      if (spec.catalog === undefined) return spec;
-      // Roles keep their LOGIN attribute, which the compute of a past state would otherwise remove.
-      const { logins: _, ...catalog } = spec.catalog;
-      return { ...spec, catalog };
-    });
+  async copy(job: Job, branch: BranchRow, original: BranchRow, isAgain: boolean): Promise<SchemaCopy> {
+    const { metadata, storage, computes, merger } = this.#parts.context;
+    const specs = [original, branch].map((each) => this.#parts.endpoints.specs.forCopy(each));
     const [from, to] = specs as [ComputeSpec, ComputeSpec];
+    const { tenantId, pgVersion } = from;
     const forget = async (): Promise<void> => {
       for (const { endpointId } of specs) await computes.kill(endpointId, true);
     };
@@ -196,11 +163,11 @@ export class SchemaBranches {
       timelineId = newTimelineId();
       metadata.update('branches', branch.id, { timeline_id: timelineId, ancestor_timeline_id: timelineId });
     }
-    await this.#branches.shardCopies.createTimelines(original);
+    await this.#parts.branches.shardCopies.createTimelines(original);
     const template = await storage.ensureTemplate(pgVersion, original.pg_build);
     await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor: template });
     try {
-      const { wakes } = this.#endpoints.lifecycle;
+      const { wakes } = this.#parts.endpoints.lifecycle;
       // From a restricted branch, also copy the history tables of migration tools. Developers can get only a
       // schema-only copy of such a branch, so their migrations must work on it.
       const copy = () => merger.copySchema(from, { ...to, timelineId }, false, original.restricted === 1);

@@ -9,6 +9,7 @@ import type { ControlContext } from '../core/context.ts';
 import { newBranchId } from '../core/ids.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
+import { postgresOf } from '../metadata/branch-versions.ts';
 import { IS_STORED } from '../metadata/conditions.ts';
 import { db } from '../metadata/query.ts';
 import {
@@ -20,7 +21,7 @@ import {
   updateShardsOf,
 } from '../metadata/shard-layouts.ts';
 import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
-import { newBranchRow } from './branch-row.ts';
+import { insertBranch } from './branch-row.ts';
 import type { ShardCut, ShardPoint } from './shard-cuts.ts';
 
 export class ShardCopies {
@@ -110,18 +111,16 @@ export class ShardCopies {
     const stored = db.selectFrom('branches').select('id').where('timeline_id', '=', timelineId).where(IS_STORED);
     const owner = metadata.get(stored);
     if (owner === undefined) throw shardsGone(cut.timeUs);
-    const row = newBranchRow({
+    const row = insertBranch(metadata, {
       ...shardColumns(home, newBranchId(), name),
       ancestor_timeline_id: timelineId,
       ancestor_lsn: lsn,
-      pg_version: home.pg_version,
-      pg_build: home.pg_build,
+      ...postgresOf(home),
       parent_id: source.id,
       parent_lsn: lsn,
       catalog_is_seen: cut.isHead && this.#catalog.isInSync(source) ? 1 : 0,
       created_at: home.created_at,
     });
-    metadata.insert('branches', row);
     const branch = metadata.byId('branches', owner.id)!;
     this.#catalog.inherit(row.id, source, { branch, keeper: source, lsn, isHead: cut.isHead });
     // If the home shard must replace inherited credentials, this shard must too. It keeps none of its passwords,

@@ -9,6 +9,7 @@ import type { ControlContext } from '../core/context.ts';
 import { formatTimestampUs } from '../core/timestamps.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { branchPointOf, startLsnOf } from '../metadata/branch-versions.ts';
+import { backupsOf } from '../metadata/conditions.ts';
 import {
   currentLayout,
   hasShardHistory,
@@ -21,7 +22,6 @@ import {
   shardsGone,
 } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { db } from '../metadata/query.ts';
 import {
   type BranchPoints,
   parsedLsn,
@@ -154,13 +154,7 @@ export class ShardCuts {
   #beforeRestores(branch: BranchRow): BranchRow | undefined {
     const { metadata } = this.#context;
     if (!hasShardHistory(metadata, branch.timeline_id)) return undefined;
-    const backups = metadata.all(
-      db
-        .selectFrom('restores')
-        .innerJoin('branches', 'branches.id', 'backup_id')
-        .selectAll('branches')
-        .where('branch_id', '=', branch.id),
-    );
+    const backups = metadata.all(backupsOf(branch.id));
     for (let origin = branch; ;) {
       const copiedFrom = layoutsOf(metadata, origin.timeline_id).at(-1)?.sourceTimelineId;
       const backup = backups.find(({ timeline_id: timelineId }) => timelineId === copiedFrom);

@@ -4,11 +4,11 @@
  * such as the result of an upgrade, has another kind and is left alone.
  */
 import type { ControlContext } from '../core/context.ts';
-import { newBranchId, newTimelineId } from '../core/ids.ts';
+import { newBranchId } from '../core/ids.ts';
 import type { Purpose } from '../metadata/kinds/branch-kinds.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { db, lit, prepared } from '../metadata/query.ts';
-import { newBranchRow } from './branch-row.ts';
+import { insertBranch, rootTimeline } from './branch-row.ts';
 
 export interface TemporaryScope extends Disposable {
   /** Returns the columns with which `Branches.create` or `createAt` creates a branch in this scope. */
@@ -48,13 +48,9 @@ export class TemporaryBranches {
     return {
       reserve,
       insert: ({ id: parent_id, project_id, restricted }, columns) => {
-        const [own, timelineId] = [reserve(), newTimelineId()];
-        const row = newBranchRow({
-          ...{ ...own, name: own.id, project_id, parent_id, restricted, created_at: now() },
-          ...{ timeline_id: timelineId, ancestor_timeline_id: timelineId, ancestor_lsn: 0, ...columns },
-        });
-        metadata.insert('branches', row);
-        return row;
+        const own = reserve();
+        const row = { ...own, name: own.id, project_id, parent_id, restricted, created_at: now() };
+        return insertBranch(metadata, { ...row, ...rootTimeline(), ...columns });
       },
       keepWhile: ({ id }, isNeeded) => void this.#holds.set(id, isNeeded),
       adopt: (branch) => {

@@ -6,6 +6,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
 import { refusalsOf, requireAllowed } from '../core/branch-traits.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
+import { readableBackupsOf } from '../metadata/conditions.ts';
 import { followOfTimeline, lastFollowOf } from '../metadata/follows.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
@@ -37,16 +38,7 @@ export async function currentHistory({ context, branches }: HistorySource, branc
 export async function wholeHistory(source: HistorySource, branch: BranchRow): Promise<HistoryPart[]> {
   const { metadata } = source.context;
   const parts = [await currentHistory(source, branch)];
-  const backups = metadata.all(
-    db
-      .selectFrom('restores')
-      .innerJoin('branches', 'branches.id', 'backup_id')
-      .selectAll('branches')
-      .where('branch_id', '=', branch.id)
-      .where('restored_at', 'is not', null)
-      .where('deleted_at', 'is', null)
-      .orderBy('restored_at', 'desc'),
-  );
+  const backups = metadata.all(readableBackupsOf(branch.id));
   const upgradeOf = (each: BranchRow) => source.branches.points.lastUpgrade(each)?.timeline_id;
   for (const backup of backups) {
     // An upgrade leaves a backup branch too, but undoes none of its commits.

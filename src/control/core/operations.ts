@@ -60,15 +60,10 @@ export class Operations implements JobRunner {
     return this.#insert(kind, JOB_KINDS[kind].action, refs, status);
   }
 
-  async perform<T>(
-    kind: JobKind,
-    refs: JobRefs,
-    work: (job: Job) => Promise<T>,
-    outcome?: OperationOutcome<T>,
-  ): Promise<T> {
+  async perform<T>(kind: JobKind, refs: JobRefs, work: (job: Job) => Promise<T>): Promise<T> {
     // An earlier release recovers this action by only marking it as failed. Under `create_branch`, it would create the
     // branch again, and remove it after an error.
-    return this.run(this.#insert(kind, 'apply_schema_from_branch', refs, 'running'), work, outcome);
+    return this.run(this.#insert(kind, 'apply_schema_from_branch', refs, 'running'), work);
   }
 
   #insert(kind: JobKind, action: OperationAction, refs: JobRefs, status: OperationRow['status']): string {

@@ -11,7 +11,7 @@ import {
 import { StrataError } from '../../base/errors.ts';
 import type { Metadata } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
-import { clusterVersionObstacle, Settings } from '../metadata/settings.ts';
+import { clusterVersionObstacle, requireClusterVersion, Settings } from '../metadata/settings.ts';
 import type { ControlContext } from './context.ts';
 
 type Context = Pick<ControlContext, 'metadata' | 'computeAdmin'>;
@@ -62,8 +62,7 @@ export function chooseAmong(
     if (builds[0]?.isDefault !== true) return null;
     return (builds.find(({ features }) => wanted.every((each) => features.includes(each))) ?? builds[0]).name;
   }
-  const obstacle = clusterVersionObstacle(context.metadata, BUILDS_CLUSTER_VERSION);
-  if (obstacle !== undefined) throw new StrataError('conflict', `cannot choose a build yet, because ${obstacle}`);
+  requireClusterVersion(context.metadata, BUILDS_CLUSTER_VERSION, 'choose a build');
   const names = known.filter(({ state }) => state !== 'installable').map(({ name }) => name);
   if (names.includes(requested)) return requested;
   const steps = new Map([

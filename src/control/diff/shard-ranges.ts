@@ -4,11 +4,10 @@
  */
 import type { ComparedRange } from '../../api/row-comparison.ts';
 import { SHARD_COMPARISON_VERSION } from '../../api/shards/service.ts';
-import { StrataError } from '../../base/errors.ts';
 import { ALL_BUCKETS } from '../../sharding/buckets.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { requireClusterVersion } from '../metadata/settings.ts';
 import { branchOfShard, currentLayout } from '../metadata/shard-layouts.ts';
 import { changedPages, findChangedPages } from './changed-pages.ts';
 
@@ -18,8 +17,7 @@ export type ShardRange = Omit<ComparedRange<BranchRow>, 'changed'>;
 export function shardRanges(metadata: Metadata, homes: readonly [BranchRow, BranchRow]): ShardRange[] {
   const layouts = homes.map((home) => currentLayout(metadata, home));
   const databases = new Set(layouts.flatMap((layout) => (layout?.shards[1] ? layout.database.name : [])));
-  const obstacle = databases.size > 0 && clusterVersionObstacle(metadata, SHARD_COMPARISON_VERSION);
-  if (obstacle) throw new StrataError('conflict', `cannot compare the rows of shards yet, because ${obstacle}`);
+  if (databases.size > 0) requireClusterVersion(metadata, SHARD_COMPARISON_VERSION, 'compare the rows of shards');
   return [...databases].flatMap((database) => {
     const sides = layouts.map((layout) =>
       layout?.database.name === database ? layout.shards : [{ name: '', branchId: null, ...ALL_BUCKETS }],

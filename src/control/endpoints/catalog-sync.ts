@@ -37,10 +37,12 @@ export class CatalogSync {
 
   /**
    * Applies the pending passwords to the branch's compute if it is running. A suspended compute gets them at its next
-   * start.
+   * start. `begunId` is the operation, if the caller has begun it together with the change.
    */
-  applyCatalog(branch: BranchRow, operationId: string): Promise<void> {
+  applyCatalog(branch: BranchRow, begunId?: string): Promise<void> {
     const { operations, computes, computeAdmin } = this.#context;
+    const operationId =
+      begunId ?? operations.begin('apply_config', { projectId: branch.project_id, branchId: branch.id });
     const endpoint = this.#records.writerOf(branch.id);
     const apply = async () => {
       if (endpoint === undefined || computes.running(endpoint.id) === undefined) return undefined;

@@ -156,6 +156,17 @@ export class ComputeSpecs {
     };
   }
 
+  /**
+   * Returns the specification of a compute that a job starts without an endpoint, to copy from or into the branch.
+   * Roles keep their LOGIN attribute, which the compute of a past state would otherwise remove.
+   */
+  forCopy(branch: BranchRow): ComputeSpec {
+    const spec = this.specOf(this.#context.metadata.byId('projects', branch.project_id)!, branch, `ep-${branch.id}`);
+    if (spec.catalog === undefined) return spec;
+    const { logins: _, ...catalog } = spec.catalog;
+    return { ...spec, catalog };
+  }
+
   pgSettings(project: ProjectRow, endpoint: EndpointRow): PgSettings {
     const { pg_version: pgVersion } = this.#context.metadata.byId('branches', endpoint.branch_id)!;
     const settings = settingsForVersion(pgSettingsOf(project, endpoint), pgVersion);

@@ -392,17 +392,17 @@ export class EndpointLifecycle {
    */
   remove(row: EndpointRow, { isStopped = false } = {}): EndpointChange & { readonly done: Promise<void> } {
     const { metadata, operations, now } = this.#context;
-    const change = { deleted_at: now(), pending_state: 'idle' } as const;
+    const change = { deleted_at: row.deleted_at ?? now(), pending_state: 'idle' } as const;
     const operationId = metadata.transaction(() => {
       metadata.update('endpoints', row.id, change);
       return operations.begin('suspend_compute', refsOf(row));
     });
-    const done = this.finishDelete(operationId, row, isStopped);
+    const done = this.#finishDelete(operationId, row, isStopped);
     operations.inBackground(`removal of endpoint ${row.id}`, done);
     return { endpoint: { ...row, ...change }, operationIds: [operationId], done };
   }
 
-  finishDelete(operationId: string, { id, type, branch_id: branchId }: EndpointRow, isStopped = false): Promise<void> {
+  #finishDelete(operationId: string, { id, type, branch_id: branchId }: EndpointRow, isStopped = false): Promise<void> {
     const { operations, metadata } = this.#context;
     const done = operations.run(operationId, () => this.destroyCompute(id), {
       retry: true,

@@ -20,6 +20,7 @@ import {
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { formatBytes, formatProgress } from '../../base/format.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
+import { readyFrom } from '../branches/branch-row.ts';
 import type { ControlContext } from '../core/context.ts';
 import { DEFAULT_DATABASE_NAME, DEFAULT_ROLE_NAME, isClusterDatabase } from '../core/identifiers.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
@@ -266,8 +267,7 @@ export class FollowRun {
     metadata.transaction(() => {
       this.#copy?.job.commit();
       this.#records.update(id, { copied_lsn: lsn, copied_at: at });
-      const ready = { state: 'ready', ancestor_lsn: lsn, state_changed_at: at, updated_at: at } as const;
-      if (method === 'physical') metadata.update('branches', branchId, ready);
+      if (method === 'physical') metadata.update('branches', branchId, readyFrom(lsn, at));
     });
     this.#copy?.end();
     this.failure = undefined;

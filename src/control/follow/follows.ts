@@ -26,7 +26,7 @@ import { replicaOf } from '../endpoints/replicas.ts';
 import { CUT_OVER, followOf, lastFollowOf, uncopiedError } from '../metadata/follows.ts';
 import type { PastBranches } from '../history/past-branches.ts';
 import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { requireClusterVersion } from '../metadata/settings.ts';
 import type { DeletedProjects } from '../projects/deleted-projects.ts';
 import type { Projects } from '../projects/projects.ts';
 import { deviationRecorder } from './deviations.ts';
@@ -95,8 +95,7 @@ export class Follows {
   async start(request: FollowRequest): Promise<{ row: FollowRow; check: FollowCheck }> {
     const { context, projects, branches, catalog } = this.#parts;
     const { metadata, operations } = context;
-    const obstacle = clusterVersionObstacle(metadata, CLUSTER_VERSION);
-    if (obstacle !== undefined) throw new StrataError('conflict', `cannot follow a source yet, because ${obstacle}`);
+    requireClusterVersion(metadata, CLUSTER_VERSION, 'follow a source');
     const { name, restricted = true } = request;
     const asked = await checkRequestOf(request);
     const { copy, report, pgVersion, pgBuild, libraries } = await this.#plan(asked);
@@ -293,7 +292,7 @@ export class Follows {
     };
     await deviationRecorder(context, this.records, row)([]);
     const endWrites = () => storage.endWrites(branch.timeline_id);
-    return endpoints.catalogSync.restoreStopped([branch], endWrites, () => metadata.transaction(change));
+    return endpoints.catalogSync.restoreStopped([branch], endWrites, change);
   }
 
   /**

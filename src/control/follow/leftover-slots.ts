@@ -78,7 +78,7 @@ export class LeftoverSlots {
       if (!isFound && address(label) !== address(source.label)) continue;
       // In a restored platform, this could be the server from which the original platform reads.
       if (cause !== 'restore' && this.#records.find(name)?.stop_reason === 'restored') continue;
-      this.#update(id, this.#records.sourceColumns(name, source));
+      this.#context.metadata.update('leftover_slots', id, this.#records.sourceColumns(name, source));
       this.#retryAtMs.delete(id);
     }
   }
@@ -122,7 +122,7 @@ export class LeftoverSlots {
   }
 
   async #attempt(row: LeftoverSlotRow, session: Client | undefined): Promise<void> {
-    const { now, log } = this.#context;
+    const { metadata, now, log } = this.#context;
     const reason = await within(ATTEMPT_TIMEOUT_MS, this.#remove(row, session)).then(
       () => undefined,
       (error: unknown) => toStrataError(error).message,
@@ -132,8 +132,8 @@ export class LeftoverSlots {
     const ageMs = now() - row.created_at;
     this.#retryAtMs.set(row.id, now() + Math.min(Math.max(ageMs / 4, RETRY_MS_MIN), RETRY_MS_MAX));
     if (row.reason === null) log.warn(describeLeftover({ ...row, reason }), 'a slot may be left in a source');
-    if (row.reason !== reason) this.#update(row.id, { reason });
-    if (ageMs > ATTEMPTS_END_MS) this.#update(row.id, { sealed_source: null });
+    if (row.reason !== reason) metadata.update('leftover_slots', row.id, { reason });
+    if (ageMs > ATTEMPTS_END_MS) metadata.update('leftover_slots', row.id, { sealed_source: null });
   }
 
   async #remove(row: LeftoverSlotRow, session: Client | undefined): Promise<void> {
@@ -169,10 +169,6 @@ export class LeftoverSlots {
       if (isRead || isJustChosen) return identifyServer(client);
       throw new StrataError('unavailable', 'following has not resumed yet');
     });
-  }
-
-  #update(id: string, change: Partial<LeftoverSlotRow>): void {
-    this.#context.metadata.run(db.updateTable('leftover_slots').set(change).where('id', '=', id), id);
   }
 
   #delete(id: string): void {

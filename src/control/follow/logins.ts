@@ -29,7 +29,7 @@ export async function providePassword(parts: Parts, branch: BranchRow, name: str
   if (!needsOne()) return;
   const role = await prepareRole(name);
   if (needsOne()) context.metadata.transaction(() => catalog.setPassword(branch, role, true));
-  await applyPasswords(parts, branch);
+  await parts.endpoints.catalogSync.applyCatalog(branch);
 }
 
 /**
@@ -72,7 +72,7 @@ export async function prepareLogins(parts: Parts, projectId: string, passwords: 
     const roles = await Promise.all(renewed.map(async ({ name }) => prepared.get(name) ?? prepareRole(name)));
     context.metadata.transaction(() => roles.forEach((role) => catalog.setPassword(current(), role)));
     for (const role of roles) given.set(role.name, role);
-    if (roles.length > 0) await applyPasswords(parts, current());
+    if (roles.length > 0) await endpoints.catalogSync.applyCatalog(current());
   };
 
   return async (): Promise<Credentials[]> => {
@@ -90,9 +90,4 @@ export async function prepareLogins(parts: Parts, projectId: string, passwords: 
 
 function hasNoPassword({ scram_verifier: verifier }: RoleRow): boolean {
   return verifier === '' || isDiscarded(verifier);
-}
-
-function applyPasswords({ context, endpoints }: Parts, branch: BranchRow): Promise<void> {
-  const operationId = context.operations.begin('apply_config', { projectId: branch.project_id, branchId: branch.id });
-  return endpoints.catalogSync.applyCatalog(branch, operationId);
 }

@@ -3,6 +3,7 @@
  * after a restore, so its child branches and its history remain usable.
  */
 import { StrataError } from '../../base/errors.ts';
+import { timelineColumns } from '../branches/branch-row.ts';
 import { backupName } from '../history/restores.ts';
 import { updateProjectVersion } from '../metadata/branch-versions.ts';
 import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
@@ -37,7 +38,7 @@ export async function replaceTimeline(parts: BranchParts, follow: FollowRow, emp
   await parts.endpoints.catalogSync.restoreStopped(
     [branch],
     async () => (branch.state === 'ready' ? storage.endWrites(branch.timeline_id) : undefined),
-    () => metadata.transaction(() => swap(parts, follow, other, empty)),
+    () => swap(parts, follow, other, empty),
   );
 }
 
@@ -48,11 +49,8 @@ function swap({ context, catalog, branches }: BranchParts, follow: FollowRow, ot
   if (metadata.byId('branches', other.id)?.deleted_at !== null) {
     throw new StrataError('unavailable', 'the new timeline was removed meanwhile, so nothing was changed: try again');
   }
-  const historyOf = (row: BranchRow) => {
-    const { timeline_id, ancestor_timeline_id, ancestor_lsn, pg_version, state, inherited_secrets, isolated_lsn } = row;
-    const history = { timeline_id, ancestor_timeline_id, ancestor_lsn, pg_version, inherited_secrets, isolated_lsn };
-    return { ...history, pg_build: row.pg_build, state, catalog_is_seen: 0, state_changed_at: at, updated_at: at };
-  };
+  const changed = { catalog_is_seen: 0, state_changed_at: at, updated_at: at };
+  const historyOf = (row: BranchRow) => ({ ...timelineColumns(row), state: row.state, ...changed });
   metadata.update('branches', other.id, { timeline_id: '' });
   metadata.update('branches', branch.id, historyOf(other));
   metadata.update('branches', other.id, historyOf(branch));

@@ -1,10 +1,10 @@
 /** Tells the check what this platform's Postgres builds offer. */
 import { choosableBuilds, type PgBuildName } from '../../api/settings/pg-builds.ts';
-import { StrataError, toStrataError } from '../../base/errors.ts';
+import { toStrataError } from '../../base/errors.ts';
 import type { PlatformFacts } from '../../follow/check/check.ts';
 import type { ControlContext } from '../core/context.ts';
 import { chooseAmong, knownBuilds } from '../core/pg-builds.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { requireClusterVersion } from '../metadata/settings.ts';
 
 const COLLATIONS_CLUSTER_VERSION = 10;
 
@@ -29,9 +29,8 @@ export function platformFacts(context: ControlContext, pgBuild?: PgBuildName): P
     extensions: (pgVersion) => computeAdmin.extensions(pgVersion, pgBuild),
     preloadLibraries: (pgVersion) => computeAdmin.preloadLibraries(pgVersion, pgBuild),
     icuCollations: async (pgVersion) => {
-      const obstacle = clusterVersionObstacle(metadata, COLLATIONS_CLUSTER_VERSION);
-      if (obstacle === undefined) return computeAdmin.icuCollations(pgVersion, pgBuild);
-      throw new StrataError('conflict', `cannot check the source's collations yet, because ${obstacle}`);
+      requireClusterVersion(metadata, COLLATIONS_CLUSTER_VERSION, "check the source's collations");
+      return computeAdmin.icuCollations(pgVersion, pgBuild);
     },
     hasLz4: (pgVersion) =>
       computeAdmin.checkSettings(pgVersion, { default_toast_compression: 'lz4' }, pgBuild).then(

@@ -6,52 +6,46 @@
  */
 import { StrataError } from '../../base/errors.ts';
 import type { Access } from '../access/access.ts';
-import type { Branches } from '../branches/branches.ts';
-import type { ControlContext } from '../core/context.ts';
 import { recoveryMs } from '../projects/deleted-projects.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
 import { IS_IN_LIVE_PROJECT } from '../metadata/conditions.ts';
 import { db } from '../metadata/query.ts';
 import { type AutomaticCause, branchDeletion, auditAutomaticChange } from '../audit/automatic-changes.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { servingShards, updateShardsOf } from '../metadata/shard-layouts.ts';
 
 export class DeletedBranches {
-  readonly #context: ControlContext;
-  readonly #branches: Branches;
-  readonly #endpoints: Endpoints;
+  readonly #parts: BranchParts;
 
-  constructor(context: ControlContext, branches: Branches, endpoints: Endpoints) {
-    this.#context = context;
-    this.#branches = branches;
-    this.#endpoints = endpoints;
+  constructor(parts: BranchParts) {
+    this.#parts = parts;
   }
 
   /** Deletes a branch recoverably. Returns its updated row, which has the recovery deadline. */
   delete(projectId: string, branchId: string, access?: Access): BranchRow {
-    const { metadata, now } = this.#context;
+    const { metadata, now } = this.#parts.context;
     const deleted = metadata.transaction(() => {
-      const row = this.#branches.deletable(projectId, branchId, access);
+      const row = this.#parts.branches.deletable(projectId, branchId, access);
       const change = { deleted_at: now(), recoverable_until: now() + recoveryMs() };
       metadata.update('branches', row.id, change);
       updateShardsOf(metadata, row.id);
       return { ...row, ...change };
     });
-    const { lifecycle, records } = this.#endpoints;
+    const { lifecycle, records } = this.#parts.endpoints;
     lifecycle.suspendAll([deleted, ...servingShards(metadata, deleted)].flatMap(({ id }) => records.allOfBranch(id)));
     return deleted;
   }
 
   /** Recovers a deleted branch. Its expiration is reset to its parent's, which is usually none. */
   recover(projectId: string, branchId: string): BranchRow {
-    const { metadata, now } = this.#context;
+    const { metadata, now } = this.#parts.context;
     return metadata.transaction(() => {
       const row = this.#row(projectId, branchId);
       if (row === undefined || row.recoverable_until! <= now()) {
         const message = `there is no deleted branch ${branchId} that can be recovered in project ${projectId}`;
         throw new StrataError('not-found', message);
       }
-      this.#branches.refuseNameInUse(projectId, row.name);
+      this.#parts.branches.refuseNameInUse(projectId, row.name);
       const parent = metadata.byId('branches', row.parent_id);
       metadata.update('branches', row.id, {
         deleted_at: null,
@@ -61,7 +55,7 @@ export class DeletedBranches {
         updated_at: now(),
       });
       updateShardsOf(metadata, row.id);
-      return this.#branches.get(projectId, row.id);
+      return this.#parts.branches.get(projectId, row.id);
     });
   }
 
@@ -71,9 +65,9 @@ export class DeletedBranches {
     branchId: string,
     access?: Access,
   ): { readonly branch: BranchRow; readonly operationIds: readonly string[] } {
-    return this.#context.metadata.transaction(() => {
-      const branch = this.#row(projectId, branchId) ?? this.#branches.deletable(projectId, branchId, access);
-      return { branch: { ...branch, recoverable_until: null }, operationIds: [this.#branches.remove(branch)] };
+    return this.#parts.context.metadata.transaction(() => {
+      const branch = this.#row(projectId, branchId) ?? this.#parts.branches.deletable(projectId, branchId, access);
+      return { branch: { ...branch, recoverable_until: null }, operationIds: [this.#parts.branches.remove(branch)] };
     });
   }
 
@@ -82,7 +76,7 @@ export class DeletedBranches {
    * their branches.
    */
   removeExpired(): void {
-    const { metadata, now } = this.#context;
+    const { metadata, now } = this.#parts.context;
     const expired = db
       .selectFrom('branches')
       .selectAll()
@@ -95,19 +89,13 @@ export class DeletedBranches {
   purge(branch: BranchRow, cause: AutomaticCause): void {
     const { id, project_id: projectId, name } = branch;
     const level = cause === 'end of recovery' ? 'info' : 'warn';
-    this.#context.log[level]({ projectId, branchId: id, name, cause }, 'permanently removing a deleted branch');
+    this.#parts.context.log[level]({ projectId, branchId: id, name, cause }, 'permanently removing a deleted branch');
     const change = { ...branchDeletion(branch), isForGood: true } as const;
-    auditAutomaticChange(this.#context, cause, change, () => this.remove(projectId, id));
+    auditAutomaticChange(this.#parts.context, cause, change, () => this.remove(projectId, id));
   }
 
   #row(projectId: string, branchId: string): BranchRow | undefined {
-    return this.#context.metadata.get(
-      db
-        .selectFrom('branches')
-        .selectAll()
-        .where('project_id', '=', projectId)
-        .where('id', '=', branchId)
-        .where('recoverable_until', 'is not', null),
-    );
+    const row = this.#parts.context.metadata.byId('branches', branchId);
+    return row?.project_id === projectId && row.recoverable_until !== null ? row : undefined;
   }
 }

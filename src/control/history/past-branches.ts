@@ -6,13 +6,12 @@ import { formatLsn, parseLsn } from '../../postgres/lsn.ts';
 import type { PointOptions } from '../branches/branch-points.ts';
 import type { CopyPoint, ShardCut } from '../branches/shard-cuts.ts';
 import { hasSeparateBranches } from '../endpoints/isolation.ts';
-import type { Projects } from '../projects/projects.ts';
+import type { ProjectParts } from '../projects/projects.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { currentLayout, servingShards } from '../metadata/shard-layouts.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
 import type { Purpose } from '../metadata/kinds/branch-kinds.ts';
 import type { TemporaryScope } from '../branches/temporary-branches.ts';
-import type { BranchParts } from '../branches/branch-parts.ts';
 
 const CACHE_TTL_MS = 60_000;
 /** Maximum number of internal branches that are cached for later diffs and merges. Each has running computes. */
@@ -58,10 +57,6 @@ export interface PointOfBranch extends PointOptions {
   readonly isBeginning?: true;
 }
 
-export interface PastBranchesParts extends BranchParts {
-  readonly projects: Projects;
-}
-
 interface CachedBranch {
   readonly branch: BranchRow;
   /** Encodes the options that a caller must share to reuse the branch. */
@@ -69,11 +64,11 @@ interface CachedBranch {
 }
 
 export class PastBranches {
-  readonly #parts: PastBranchesParts;
+  readonly #parts: ProjectParts;
   /** The cached internal branches that are not in use, oldest first. */
   #retained: readonly CachedBranch[] = [];
 
-  constructor(parts: PastBranchesParts) {
+  constructor(parts: ProjectParts) {
     this.#parts = parts;
   }
 

@@ -15,7 +15,7 @@ import { StrataError } from '../../base/errors.ts';
 import { isProductionHome } from '../core/production.ts';
 import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 import { isShard, servingShards } from '../metadata/shard-layouts.ts';
-import type { PastBranchesParts } from './past-branches.ts';
+import type { ProjectParts } from '../projects/projects.ts';
 
 /** A new point-in-time endpoint is retained for this long even if no client connects. */
 const UNUSED_MS = 60_000;
@@ -34,11 +34,11 @@ interface Opened {
 }
 
 export class PastEndpoints {
-  readonly #parts: PastBranchesParts;
+  readonly #parts: ProjectParts;
   /** The point-in-time endpoints that exist or are being created, keyed by `#keyOf()`. */
   readonly #opened = new Map<string, Opened>();
 
-  constructor(parts: PastBranchesParts) {
+  constructor(parts: ProjectParts) {
     this.#parts = parts;
   }
 

@@ -10,7 +10,7 @@ import { formatTimestampUs } from '../core/timestamps.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { Settings } from '../metadata/settings.ts';
 import { lastLayout, servingShards } from '../metadata/shard-layouts.ts';
-import type { Restores } from './restores.ts';
+import { restoreBranch } from './restores.ts';
 
 export interface UnalignedBranch {
   readonly branchId: string;
@@ -18,8 +18,6 @@ export interface UnalignedBranch {
   /** The endpoints that the recovery has disabled. */
   readonly endpointIds: readonly string[];
 }
-
-type Parts = BranchParts & { readonly restores: Restores };
 
 const CONCURRENCY = 4;
 
@@ -37,58 +35,39 @@ export function hasLayoutAfter(metadata: Metadata, home: BranchRow, timeUs: numb
   return layout?.sourceTimelineId === null && layout.sinceUs > timeUs;
 }
 
-export class RecoveredShards {
-  readonly #parts: Parts;
-  #running: Promise<void> | undefined;
-  #isDone = false;
+/** A branch that cannot be aligned is logged, and stays disabled until a later call succeeds. */
+export async function alignRecoveredShards(parts: BranchParts): Promise<void> {
+  const { metadata, log } = parts.context;
+  await forEachLimited(unalignedBranches(metadata), CONCURRENCY, (branch) =>
+    alignBranch(parts, branch).catch((error: unknown) =>
+      log.error({ err: error, ...branch }, 'could not bring the recovered shards to one point; retrying'),
+    ),
+  );
+}
 
-  constructor(parts: Parts) {
-    this.#parts = parts;
-  }
-
-  /** A branch that cannot be aligned is logged, and stays disabled until a later call succeeds. */
-  align(): Promise<void> {
-    return (this.#running ??= this.#alignAll().finally(() => (this.#running = undefined)));
-  }
-
-  retry(): void {
-    if (!this.#isDone) this.#parts.context.operations.inBackground('alignment of recovered shards', this.align());
-  }
-
-  async #alignAll(): Promise<void> {
-    const { metadata, log } = this.#parts.context;
-    await forEachLimited(unalignedBranches(metadata), CONCURRENCY, (branch) =>
-      this.#alignOne(branch).catch((error: unknown) =>
-        log.error({ err: error, ...branch }, 'could not bring the recovered shards to one point; retrying'),
-      ),
-    );
-    this.#isDone = unalignedBranches(metadata).length === 0;
-  }
-
-  async #alignOne({ branchId, completeAtMs, endpointIds }: UnalignedBranch): Promise<void> {
-    const { context, branches, endpoints, restores } = this.#parts;
-    const { metadata } = context;
-    const home = branches.find(branchId);
-    // A user who has enabled an endpoint has accepted the branch as it is, and may have written to it.
-    const isClosed = () => endpoints.records.ofBranch(branchId).every(({ disabled }) => disabled === 1);
-    if (home !== undefined && (await this.#hasChangedAfter(home, completeAtMs * 1000)) && isClosed()) {
-      await restores.restore(metadata.byId('projects', home.project_id)!, branchId, {
-        source_branch_id: branchId,
-        source_timestamp: formatTimestampUs(completeAtMs * 1000),
-      });
-    }
-    metadata.transaction(() => {
-      for (const id of endpointIds) metadata.update('endpoints', id, { disabled: 0 });
-      const others = unalignedBranches(metadata).filter((each) => each.branchId !== branchId);
-      setUnalignedBranches(metadata, others);
+async function alignBranch(parts: BranchParts, { branchId, completeAtMs, endpointIds }: UnalignedBranch) {
+  const { context, branches, endpoints } = parts;
+  const { metadata } = context;
+  const home = branches.find(branchId);
+  // A user who has enabled an endpoint has accepted the branch as it is, and may have written to it.
+  const isClosed = () => endpoints.records.ofBranch(branchId).every(({ disabled }) => disabled === 1);
+  if (home !== undefined && (await hasChangedAfter(parts, home, completeAtMs * 1000)) && isClosed()) {
+    await restoreBranch(parts, home.project_id, branchId, {
+      source_branch_id: branchId,
+      source_timestamp: formatTimestampUs(completeAtMs * 1000),
     });
   }
+  metadata.transaction(() => {
+    for (const id of endpointIds) metadata.update('endpoints', id, { disabled: 0 });
+    const others = unalignedBranches(metadata).filter((each) => each.branchId !== branchId);
+    setUnalignedBranches(metadata, others);
+  });
+}
 
-  async #hasChangedAfter(home: BranchRow, timeUs: number): Promise<boolean> {
-    const { metadata, storage } = this.#parts.context;
-    if (hasLayoutAfter(metadata, home, timeUs)) return true;
-    const lastCommitUs = async ({ timeline_id: id }: BranchRow): Promise<number> =>
-      (await storage.timestampOfLsn(id, await storage.headLsn(id))) ?? 0;
-    return Math.max(...(await Promise.all([home, ...servingShards(metadata, home)].map(lastCommitUs)))) > timeUs;
-  }
+async function hasChangedAfter(parts: BranchParts, home: BranchRow, timeUs: number): Promise<boolean> {
+  const { metadata, storage } = parts.context;
+  if (hasLayoutAfter(metadata, home, timeUs)) return true;
+  const lastCommitUs = async ({ timeline_id: id }: BranchRow): Promise<number> =>
+    (await storage.timestampOfLsn(id, await storage.headLsn(id))) ?? 0;
+  return Math.max(...(await Promise.all([home, ...servingShards(metadata, home)].map(lastCommitUs)))) > timeUs;
 }

@@ -12,6 +12,7 @@ import type { CreatedProject } from '../projects/projects.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { operation } from '../routes/shapes.ts';
 import { formatTimestampUs } from '../core/timestamps.ts';
+import { restoreBranch } from './restores.ts';
 
 /** Creates a project, and returns helpers that commit to and restore its branches. */
 async function shop(world: World) {
@@ -28,7 +29,7 @@ async function shop(world: World) {
   const row = ({ id }: BranchRow): BranchRow =>
     world.control.context.metadata.get(rawSql<BranchRow>('SELECT * FROM branches WHERE id = ?', id))!;
   const restore = (branch: BranchRow, options: Partial<RestoreOptions>) =>
-    world.control.restores.restore(created.project, branch.id, { source_branch_id: branch.id, ...options });
+    restoreBranch(world.control, created.project.id, branch.id, { source_branch_id: branch.id, ...options });
   return { ...created, main: created.branch, commit, row, restore };
 }
 

@@ -16,19 +16,19 @@ import type { Job } from '../../api/jobs/job.ts';
 import type { RestoreOptions } from '../../api/v2/branches.ts';
 import { StrataError } from '../../base/errors.ts';
 import { renewedExpiry } from '../branches/branch-expiry.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 import type { PointInHistory } from '../branches/branch-points.ts';
-import { type Branches, branchNamed } from '../branches/branches.ts';
+import { startingAt, timelineColumns } from '../branches/branch-row.ts';
+import { branchNamed } from '../branches/branches.ts';
 import type { CopyPoint } from '../branches/shard-cuts.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
-import type { Catalog } from '../endpoints/catalog.ts';
 import type { ControlContext } from '../core/context.ts';
 import { isProductionHome } from '../core/production.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
 import { areSeparate, secretsAt } from '../endpoints/isolation.ts';
 import { sequenceOffsetAt } from '../branches/disjoint-sequences.ts';
 import { newBranchId, newTimelineId } from '../core/ids.ts';
 import { db } from '../metadata/query.ts';
-import type { BranchRow, ProjectRow, RestoreRow } from '../metadata/metadata.ts';
+import type { BranchRow, Metadata, RestoreRow } from '../metadata/metadata.ts';
 import { updateProjectVersion } from '../metadata/branch-versions.ts';
 
 const NAME_LENGTH_MAX = 256;
@@ -40,234 +40,149 @@ export interface RestoredBranch {
   readonly operationIds: readonly string[];
 }
 
-export class Restores {
-  readonly #context: ControlContext;
-  readonly #catalog: Catalog;
-  readonly #branches: Branches;
-  readonly #endpoints: Endpoints;
-
-  constructor(context: ControlContext, catalog: Catalog, branches: Branches, endpoints: Endpoints) {
-    this.#context = context;
-    this.#catalog = catalog;
-    this.#branches = branches;
-    this.#endpoints = endpoints;
+/** Restores a branch in place. Resolves when the restore is complete. */
+export async function restoreBranch(
+  parts: BranchParts,
+  projectId: string,
+  branchId: string,
+  options: RestoreOptions,
+): Promise<RestoredBranch> {
+  const { metadata, operations } = parts.context;
+  const { source_lsn: lsn, source_timestamp: timestamp, preserve_under_name: name } = options;
+  const branch = parts.branches.ready(projectId, branchId);
+  requireAllowed(metadata, branch, 'restore');
+  const source = parts.branches.ready(projectId, options.source_branch_id);
+  if (source.id === branch.id && lsn === undefined && timestamp === undefined) {
+    const advice = 'specify a point in its history with source_timestamp or source_lsn';
+    throw new StrataError('bad-request', `branch ${branch.name} cannot be restored from its own head: ${advice}`);
   }
+  parts.branches.refuseNameInUse(projectId, name);
+  const point = await parts.branches.shardCuts.find(source, { lsn, timestamp });
+  const sharedUntilUs = await endOfSharedHistoryUs(parts, branch, point);
 
-  /** Restores a branch in place. Resolves when the restore is complete. */
-  async restore(project: ProjectRow, branchId: string, options: RestoreOptions): Promise<RestoredBranch> {
-    const { metadata, operations } = this.#context;
-    const { source_lsn: lsn, source_timestamp: timestamp, preserve_under_name: name } = options;
-    const branch = this.#branches.ready(project.id, branchId);
-    requireAllowed(metadata, branch, 'restore');
-    const source = this.#branches.ready(project.id, options.source_branch_id);
-    if (source.id === branch.id && lsn === undefined && timestamp === undefined) {
-      const advice = 'specify a point in its history with source_timestamp or source_lsn';
-      throw new StrataError('bad-request', `branch ${branch.name} cannot be restored from its own head: ${advice}`);
-    }
-    this.#branches.refuseNameInUse(project.id, name);
-    const point = await this.#branches.shardCuts.find(source, { lsn, timestamp });
-    const sharedUntilUs = await this.sharedUntilUs(branch, point);
-
-    const id = newBranchId();
-    const operationId = metadata.transaction(() => {
-      const current = this.#branches.refuseReplaced(branch);
-      const currentSource = this.#branches.refuseReplaced(source);
-      // Reject the request while a snapshot restore of the branch is running.
-      this.#endpoints.catalogSync.locks.refuseRestored(current);
-      this.#branches.shardLocks.rejectBusy(current);
-      this.#branches.refuseNameInUse(project.id, name);
-      metadata.insert('branches', {
-        ...this.#backupRow(current, name),
-        id,
-        state: 'init',
-        timeline_id: newTimelineId(),
-        ancestor_timeline_id: point.branch.timeline_id,
-        ancestor_lsn: point.lsn,
-        pg_version: point.branch.pg_version,
-        pg_build: point.branch.pg_build,
-        upgraded_lsn: null,
-        ...parentPoint(current, source, point),
-        init_source: source.id === current.id ? current.init_source : 'parent-data',
-        disabled_subscriptions: this.#endpoints.records.subscriptionsOf(source.id),
-        ids_ahead: sequenceOffsetAt(metadata, point.branch, point.lsn),
-        ...(areSeparate(metadata, current, currentSource)
-          ? { inherited_secrets: 'all', isolated_lsn: 0 }
-          : secretsAt(metadata, source, point)),
-      });
-      this.#branches.shardCopies.insert(id, point.cut);
-      metadata.insert('restores', {
-        backup_id: id,
-        branch_id: branch.id,
-        shared_until_us: sharedUntilUs,
-        restored_at: null,
-      });
-      // Recovery finds the restore through its backup branch, but users look for the branch that they restore.
-      return operations.begin('restore', { projectId: project.id, branchId: id, label: current.name });
-    });
-    await this.finish(operationId, this.underWay(id)!);
-    return {
-      branch: this.#branches.get(project.id, branch.id),
-      backup: this.#branches.get(project.id, id),
-      operationIds: [operationId],
-    };
-  }
-
-  /**
-   * Swaps the branch's timeline with that of the internal branch `id`, which thereby becomes the backup branch that has
-   * the previous data. Call it in a metadata transaction, while the computes of both branches are stopped.
-   */
-  exchangeHidden(branch: BranchRow, id: string, name: string | undefined, sharedUntilUs: number): void {
-    const { metadata } = this.#context;
-    const current = this.#branches.refuseReplaced(branch);
-    const hidden = metadata.byId('branches', id);
-    if (current.timeline_id !== branch.timeline_id || hidden?.deleted_at !== null) {
-      throw new StrataError(
-        'conflict',
-        `branch ${branch.name} was restored meanwhile, so nothing was changed: try again`,
-      );
-    }
-    this.#branches.refuseNameInUse(branch.project_id, name);
-    metadata.update('branches', id, {
-      ...this.#backupRow(current, name),
+  const id = newBranchId();
+  const operationId = metadata.transaction(() => {
+    const current = parts.branches.refuseReplaced(branch);
+    const currentSource = parts.branches.refuseReplaced(source);
+    // Reject the request while a snapshot restore of the branch is running.
+    parts.endpoints.catalogSync.locks.refuseRestored(current);
+    parts.branches.shardLocks.rejectBusy(current);
+    parts.branches.refuseNameInUse(projectId, name);
+    metadata.insert('branches', {
+      ...backupRow(parts.context, current, name),
       id,
-      timeline_id: hidden.timeline_id,
-      ancestor_timeline_id: hidden.ancestor_timeline_id,
-      ancestor_lsn: hidden.ancestor_lsn,
-      pg_version: hidden.pg_version,
-      pg_build: hidden.pg_build,
-      upgraded_lsn: hidden.upgraded_lsn,
-      inherited_secrets: hidden.inherited_secrets,
-      isolated_lsn: hidden.isolated_lsn,
-      ...parentPoint(current, { id: hidden.parent_id! }, { lsn: hidden.ancestor_lsn }),
-      disabled_subscriptions: hidden.disabled_subscriptions,
+      state: 'init',
+      timeline_id: newTimelineId(),
+      ...startingAt(point.branch, point.lsn),
+      upgraded_lsn: null,
+      ...parentPoint(current, source, point),
+      init_source: source.id === current.id ? current.init_source : 'parent-data',
+      disabled_subscriptions: parts.endpoints.records.subscriptionsOf(source.id),
+      ids_ahead: sequenceOffsetAt(metadata, point.branch, point.lsn),
+      ...(areSeparate(metadata, current, currentSource)
+        ? { inherited_secrets: 'all', isolated_lsn: 0 }
+        : secretsAt(metadata, source, point)),
     });
-    for (const table of ['roles', 'databases'] as const) {
-      metadata.run(db.deleteFrom(table).where('branch_id', '=', id));
-    }
-    const restore = { backup_id: id, branch_id: branch.id, shared_until_us: sharedUntilUs };
-    metadata.insert('restores', { ...restore, restored_at: null });
-    this.#exchange(current, metadata.byId('branches', id)!);
-  }
+    parts.branches.shardCopies.insert(id, point.cut);
+    metadata.insert('restores', {
+      backup_id: id,
+      branch_id: branch.id,
+      shared_until_us: sharedUntilUs,
+      restored_at: null,
+    });
+    // Recovery finds the restore through its backup branch, but users look for the branch that they restore.
+    return operations.begin('restore', { projectId, branchId: id, label: current.name });
+  });
+  await finishRestore(parts, operationId, id);
+  return {
+    branch: parts.branches.get(projectId, branch.id),
+    backup: parts.branches.get(projectId, id),
+    operationIds: [operationId],
+  };
+}
 
-  /** Returns the unfinished restore for which the given backup branch is being created, if any. */
-  underWay(backupId: string): RestoreRow | undefined {
-    return this.#context.metadata.get(
-      db.selectFrom('restores').selectAll().where('backup_id', '=', backupId).where('restored_at', 'is', null),
+/**
+ * Swaps the branch's timeline with that of the internal branch `id`, which thereby becomes the backup branch that has
+ * the previous data. Call it in a metadata transaction, while the computes of both branches are stopped.
+ */
+export function exchangeHidden(
+  parts: BranchParts,
+  branch: BranchRow,
+  id: string,
+  name: string | undefined,
+  sharedUntilUs: number,
+): void {
+  const { metadata } = parts.context;
+  const current = parts.branches.refuseReplaced(branch);
+  const hidden = metadata.byId('branches', id);
+  if (current.timeline_id !== branch.timeline_id || hidden?.deleted_at !== null) {
+    throw new StrataError(
+      'conflict',
+      `branch ${branch.name} was restored meanwhile, so nothing was changed: try again`,
     );
   }
-
-  async finish(operationId: string, restore: RestoreRow): Promise<void> {
-    const { metadata, operations } = this.#context;
-    const row = (id: string) => metadata.byId('branches', id)!;
-    const backup = row(restore.backup_id);
-    const work = async (job: Job): Promise<void> => {
-      await this.#branches.shardCopies.createTimelines(backup);
-      // Send any WAL that only the stopped compute's disk has to the safekeepers, because the endpoint's next compute
-      // replaces those files.
-      const endWrites = () => this.#branches.shardCopies.endWrites(row(restore.branch_id));
-      // Swap the timelines of the restored branch and its backup branch while the computes are still held stopped. If
-      // the swap ran later, in `onFinished`, a client could wake the branch before it.
-      await this.#endpoints.catalogSync.switchData(job, [row(restore.branch_id)], endWrites, () => {
-        this.#branches.shardCopies.setReady(backup);
-        this.#exchange(row(restore.branch_id), row(backup.id));
-        operations.finish(operationId);
-      });
-    };
-    const onFailed = (): void => {
-      metadata.run(db.deleteFrom('restores').where('backup_id', '=', backup.id));
-      this.#branches.remove(backup, ', the backup of a failed restore,');
-    };
-    await operations.run(operationId, work, { onFailed });
+  parts.branches.refuseNameInUse(branch.project_id, name);
+  metadata.update('branches', id, {
+    ...backupRow(parts.context, current, name),
+    id,
+    ...timelineColumns(hidden),
+    upgraded_lsn: hidden.upgraded_lsn,
+    ...parentPoint(current, { id: hidden.parent_id! }, { lsn: hidden.ancestor_lsn }),
+    disabled_subscriptions: hidden.disabled_subscriptions,
+  });
+  for (const table of ['roles', 'databases'] as const) {
+    metadata.run(db.deleteFrom(table).where('branch_id', '=', id));
   }
+  const restore = { backup_id: id, branch_id: branch.id, shared_until_us: sharedUntilUs };
+  metadata.insert('restores', { ...restore, restored_at: null });
+  exchange(parts, current, metadata.byId('branches', id)!);
+}
 
-  /**
-   * Builds the metadata row of the backup branch in which a restore preserves `branch`'s previous data. The caller sets
-   * the row's ID and the columns that identify its timeline and branch point.
-   */
-  #backupRow(branch: BranchRow, name: string | undefined): BranchRow {
-    const at = this.#context.now();
-    return {
-      ...branch,
-      // A sandbox's branch can become production. The sandbox must not get production's history, or have it purged.
-      ...(branch.owner_key_id !== null && isProductionHome(branch) && NO_OWNER),
-      name: name ?? backupName(this.#context, branch),
-      is_default: 0,
-      protected: 0,
-      restricted_by: null,
-      copy_of: null,
-      restored_from: null,
-      restored_as: null,
-      restore_status: null,
-      backup_schedule: '[]',
-      backed_up_at: null,
-      annotation: '{}',
-      last_reset_at: null,
-      state_changed_at: at,
-      created_at: at,
-      updated_at: at,
-    };
-  }
+/** Returns the unfinished restore for which the given backup branch is being created, if any. */
+export function unfinishedRestore(metadata: Metadata, backupId: string): RestoreRow | undefined {
+  return metadata.get(
+    db.selectFrom('restores').selectAll().where('backup_id', '=', backupId).where('restored_at', 'is', null),
+  );
+}
 
-  #exchange(branch: BranchRow, backup: BranchRow): void {
-    const { metadata, now } = this.#context;
-    const at = now();
-    const historyOf = (row: BranchRow) => ({
-      timeline_id: row.timeline_id,
-      ancestor_timeline_id: row.ancestor_timeline_id,
-      ancestor_lsn: row.ancestor_lsn,
-      pg_version: row.pg_version,
-      pg_build: row.pg_build,
-      upgraded_lsn: row.upgraded_lsn,
-      parent_lsn: row.parent_lsn,
-      parent_timestamp_us: row.parent_timestamp_us,
-      init_source: row.init_source,
-      ids_ahead: row.ids_ahead,
-      inherited_secrets: row.inherited_secrets,
-      isolated_lsn: row.isolated_lsn,
-      state_changed_at: at,
-      updated_at: at,
-      // Disable the logical replication subscriptions of both the restored branch and its backup branch. Neither is at
-      // the position that a publisher expects, so changes would be lost or duplicated.
-      copies_subscriptions: 1,
+export async function finishRestore(parts: BranchParts, operationId: string, backupId: string): Promise<void> {
+  const { metadata, operations } = parts.context;
+  const restore = unfinishedRestore(metadata, backupId)!;
+  const row = (id: string) => metadata.byId('branches', id)!;
+  const backup = row(restore.backup_id);
+  const work = async (job: Job): Promise<void> => {
+    await parts.branches.shardCopies.createTimelines(backup);
+    // Send any WAL that only the stopped compute's disk has to the safekeepers, because the endpoint's next compute
+    // replaces those files.
+    const endWrites = () => parts.branches.shardCopies.endWrites(row(restore.branch_id));
+    // Swap the timelines of the restored branch and its backup branch while the computes are still held stopped. If
+    // the swap ran later, in `onFinished`, a client could wake the branch before it.
+    await parts.endpoints.catalogSync.switchData(job, [row(restore.branch_id)], endWrites, () => {
+      parts.branches.shardCopies.setReady(backup);
+      exchange(parts, row(restore.branch_id), row(backup.id));
+      operations.finish(operationId);
     });
-    // Clear the backup branch's timeline ID first, because two branch rows must never have the same timeline ID, even
-    // in the middle of the swap.
-    metadata.update('branches', backup.id, { timeline_id: '' });
-    metadata.update('branches', branch.id, {
-      ...historyOf(backup),
-      disabled_subscriptions: backup.disabled_subscriptions,
-      ...renewedExpiry(metadata, branch, at),
-      catalog_is_seen: 0,
-      last_reset_at: at,
-    });
-    metadata.update('branches', backup.id, {
-      ...historyOf(branch),
-      disabled_subscriptions: this.#endpoints.records.subscriptionsOf(branch.id),
-      catalog_is_seen: branch.catalog_is_seen,
-      state: 'ready',
-    });
-    metadata.run(db.updateTable('endpoints').set({ subscriptions: '[]' }).where('branch_id', '=', branch.id));
-    updateProjectVersion(metadata, branch.id);
-    this.#catalog.copy(branch.id, backup.id, true);
-    this.#catalog.markPasswordsPending(branch.id);
-    this.#branches.shardCopies.afterExchange(branch.id, backup.id);
-    metadata.run(db.updateTable('restores').set({ restored_at: at }).where('backup_id', '=', backup.id));
-  }
+  };
+  const onFailed = (): void => {
+    metadata.run(db.deleteFrom('restores').where('backup_id', '=', backup.id));
+    parts.branches.remove(backup, ', the backup of a failed restore,');
+  };
+  await operations.run(operationId, work, { onFailed });
+}
 
-  /** Returns the latest time up to which the branch's histories before and after a restore are identical. */
-  async sharedUntilUs(branch: BranchRow, point: CopyPoint): Promise<number> {
-    const { storage, metadata } = this.#context;
-    const createdUs = metadata.byId('projects', branch.project_id)!.created_at * 1000;
-    if (!this.#branches.points.areRelated(branch, point.branch)) return createdUs;
-    const head = { timelineId: branch.timeline_id, lsn: await storage.headLsn(branch.timeline_id) };
-    const lsn = await storage.commonLsn(head, { timelineId: point.branch.timeline_id, lsn: point.lsn });
-    // Decide whether the state to restore is part of this branch's own history. It normally is if it equals the last
-    // point that the two histories share. That test is not enough for a state of another sharded branch. The LSNs
-    // describe only the home shards, and the other shards can still differ.
-    const isShared = lsn === point.lsn && (point.cut === undefined || point.keeper.id === branch.id);
-    if (isShared && point.timestampUs !== undefined) return point.timestampUs;
-    return (await this.#branches.points.timestampUs({ ...point, lsn })) ?? createdUs;
-  }
+/** Returns the latest time up to which the branch's histories before and after a restore are identical. */
+export async function endOfSharedHistoryUs(parts: BranchParts, branch: BranchRow, point: CopyPoint): Promise<number> {
+  const { storage, metadata } = parts.context;
+  const createdUs = metadata.byId('projects', branch.project_id)!.created_at * 1000;
+  if (!parts.branches.points.areRelated(branch, point.branch)) return createdUs;
+  const head = { timelineId: branch.timeline_id, lsn: await storage.headLsn(branch.timeline_id) };
+  const lsn = await storage.commonLsn(head, { timelineId: point.branch.timeline_id, lsn: point.lsn });
+  // Decide whether the state to restore is part of this branch's own history. It normally is if it equals the last
+  // point that the two histories share. That test is not enough for a state of another sharded branch. The LSNs
+  // describe only the home shards, and the other shards can still differ.
+  const isShared = lsn === point.lsn && (point.cut === undefined || point.keeper.id === branch.id);
+  if (isShared && point.timestampUs !== undefined) return point.timestampUs;
+  return (await parts.branches.points.timestampUs({ ...point, lsn })) ?? createdUs;
 }
 
 /**
@@ -281,6 +196,74 @@ export function backupName({ metadata, now }: ControlContext, { project_id: proj
     const free = `${name.slice(0, NAME_LENGTH_MAX - suffix.length)}${suffix}`;
     if (!metadata.has(branchNamed(projectId, free))) return free;
   }
+}
+
+/**
+ * Builds the metadata row of the backup branch in which a restore preserves `branch`'s previous data. The caller sets
+ * the row's ID and the columns that identify its timeline and branch point.
+ */
+function backupRow(context: ControlContext, branch: BranchRow, name: string | undefined): BranchRow {
+  const at = context.now();
+  return {
+    ...branch,
+    // A sandbox's branch can become production. The sandbox must not get production's history, or have it purged.
+    ...(branch.owner_key_id !== null && isProductionHome(branch) && NO_OWNER),
+    name: name ?? backupName(context, branch),
+    is_default: 0,
+    protected: 0,
+    restricted_by: null,
+    copy_of: null,
+    restored_from: null,
+    restored_as: null,
+    restore_status: null,
+    backup_schedule: '[]',
+    backed_up_at: null,
+    annotation: '{}',
+    last_reset_at: null,
+    state_changed_at: at,
+    created_at: at,
+    updated_at: at,
+  };
+}
+
+function exchange(parts: BranchParts, branch: BranchRow, backup: BranchRow): void {
+  const { metadata, now } = parts.context;
+  const at = now();
+  const historyOf = (row: BranchRow) => ({
+    ...timelineColumns(row),
+    upgraded_lsn: row.upgraded_lsn,
+    parent_lsn: row.parent_lsn,
+    parent_timestamp_us: row.parent_timestamp_us,
+    init_source: row.init_source,
+    ids_ahead: row.ids_ahead,
+    state_changed_at: at,
+    updated_at: at,
+    // Disable the logical replication subscriptions of both the restored branch and its backup branch. Neither is at
+    // the position that a publisher expects, so changes would be lost or duplicated.
+    copies_subscriptions: 1,
+  });
+  // Clear the backup branch's timeline ID first, because two branch rows must never have the same timeline ID, even
+  // in the middle of the swap.
+  metadata.update('branches', backup.id, { timeline_id: '' });
+  metadata.update('branches', branch.id, {
+    ...historyOf(backup),
+    disabled_subscriptions: backup.disabled_subscriptions,
+    ...renewedExpiry(metadata, branch, at),
+    catalog_is_seen: 0,
+    last_reset_at: at,
+  });
+  metadata.update('branches', backup.id, {
+    ...historyOf(branch),
+    disabled_subscriptions: parts.endpoints.records.subscriptionsOf(branch.id),
+    catalog_is_seen: branch.catalog_is_seen,
+    state: 'ready',
+  });
+  metadata.run(db.updateTable('endpoints').set({ subscriptions: '[]' }).where('branch_id', '=', branch.id));
+  updateProjectVersion(metadata, branch.id);
+  parts.catalog.copy(branch.id, backup.id, true);
+  parts.catalog.markPasswordsPending(branch.id);
+  parts.branches.shardCopies.afterExchange(branch.id, backup.id);
+  metadata.run(db.updateTable('restores').set({ restored_at: at }).where('backup_id', '=', backup.id));
 }
 
 /**

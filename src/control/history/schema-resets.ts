@@ -4,16 +4,12 @@
  * leaves only internal branches, which are removed.
  */
 import { StrataError } from '../../base/errors.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 import type { SchemaBranches } from '../branches/schema-branches.ts';
 import { areSeparate } from '../endpoints/isolation.ts';
+import { postgresOf } from '../metadata/branch-versions.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
-import type { PastBranchesParts } from './past-branches.ts';
-import type { RestoredBranch, Restores } from './restores.ts';
-
-interface ResetParts extends PastBranchesParts {
-  readonly schemaBranches: SchemaBranches;
-  readonly restores: Restores;
-}
+import { exchangeHidden, type RestoredBranch } from './restores.ts';
 
 /** Returns the ID of the branch whose schema a reset copies. `askedId` overrides the recorded source. */
 export function schemaSourceOf(metadata: Metadata, branch: BranchRow, askedId: string | undefined): string {
@@ -30,12 +26,12 @@ export function schemaSourceOf(metadata: Metadata, branch: BranchRow, askedId: s
 }
 
 export async function resetSchema(
-  parts: ResetParts,
+  parts: BranchParts & { readonly schemaBranches: SchemaBranches },
   branch: BranchRow,
   source: BranchRow,
   backupName: string | undefined,
 ): Promise<RestoredBranch> {
-  const { context, branches, catalog, endpoints, projects, restores, schemaBranches } = parts;
+  const { context, branches, catalog, endpoints, schemaBranches } = parts;
   const { metadata, operations, storage } = context;
   const { project_id: projectId } = branch;
   branches.refuseNameInUse(projectId, backupName);
@@ -48,25 +44,19 @@ export async function resetSchema(
     const row = (wanted: string): BranchRow => metadata.byId('branches', wanted)!;
     const { id, timeline_id: timelineId } = metadata.transaction(() => {
       const current = branches.refuseReplaced(branch);
-      const columns = {
-        pg_version: original.pg_version,
-        pg_build: original.pg_build,
-        copies_subscriptions: 0,
-        catalog_is_seen: 1,
-      };
-      const staged = scope.insert(current, columns);
+      const staged = scope.insert(current, { ...postgresOf(original), copies_subscriptions: 0, catalog_is_seen: 1 });
       if (areSeparate(metadata, current, branches.refuseReplaced(source))) {
         for (const each of [original, staged]) catalog.isolate(each.id, 'all', () => false);
       }
       return staged;
     });
-    await schemaBranches.copy(job, projects.get(projectId), row(id), row(original.id), false);
+    await schemaBranches.copy(job, row(id), row(original.id), false);
     await storage.endWrites(timelineId);
     metadata.update('branches', id, { ancestor_lsn: await storage.headLsn(timelineId) });
     const endWrites = () => branches.shardCopies.endWrites(branch);
     await endpoints.catalogSync.switchData(job, [branches.refuseReplaced(branch)], endWrites, () => {
       branches.shardLocks.rejectBusy(branch);
-      restores.exchangeHidden(branch, id, backupName, 0);
+      exchangeHidden(parts, branch, id, backupName, 0);
       metadata.update('branches', branch.id, { init_source: 'schema-only', schema_source_id: source.id, ids_ahead: 0 });
       metadata.update('operations', job.id, { branch_id: id });
     });

@@ -4,6 +4,7 @@ import { DEV_BRANCH_ANNOTATION } from '../../api/settings/dev-branches.ts';
 import type { ScheduleItem, SnapshotUpdateOptions } from '../../api/v2/snapshots.ts';
 import { lastDueMs } from './backup-schedule.ts';
 import { fails, World } from '../../../test/harness/fake-world.ts';
+import { restoreBranch } from './restores.ts';
 
 const DAY_MS = 86_400_000;
 
@@ -163,7 +164,7 @@ test('finalizing a snapshot restore keeps the development base, and the owner of
 test('a request fails if a snapshot restore replaces its branch while the request runs', async () => {
   const { world, project, main, id } = await worldWithSnapshot();
   await using _ = world;
-  const { branches, snapshots, restores } = world.control;
+  const { branches, snapshots } = world.control;
   const { branch: dev } = await branches.create(project, { name: 'dev' }, []);
   const { branch: look } = await snapshots.restore(project, id, { name: 'look' });
   const finalized = Promise.withResolvers<void>();
@@ -171,7 +172,7 @@ test('a request fails if a snapshot restore replaces its branch while the reques
   branches.points.find = (...args) => finalized.promise.then(() => find(...args));
   const requests = [
     branches.create(project, { name: 'late' }, []),
-    restores.restore(project, dev.id, { source_branch_id: main.id }),
+    restoreBranch(world.control, project.id, dev.id, { source_branch_id: main.id }),
     snapshots.create(project.id, main.id, {}),
   ];
   world.nowMs += 1000;

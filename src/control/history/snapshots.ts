@@ -21,15 +21,13 @@ import { db, lit } from '../metadata/query.ts';
 import { assertSchedule, lastDueMs } from './backup-schedule.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
 import type { PointOptions } from '../branches/branch-points.ts';
-import { newBranchRow } from '../branches/branch-row.ts';
-import type { BranchChange, Branches } from '../branches/branches.ts';
+import { insertBranch, startingAt } from '../branches/branch-row.ts';
+import type { BranchChange } from '../branches/branches.ts';
 import { sequenceOffsetAt } from '../branches/disjoint-sequences.ts';
-import type { Catalog } from '../endpoints/catalog.ts';
-import type { ControlContext } from '../core/context.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
 import { areSeparate, haveSameOwner, isDevBranch } from '../endpoints/isolation.ts';
 import { newBranchId, newSnapshotId } from '../core/ids.ts';
 import { auditAutomaticChange, auditScheduledSnapshot, snapshotDeletion } from '../audit/automatic-changes.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 import { backupName } from './restores.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import { updateProjectVersion } from '../metadata/branch-versions.ts';
@@ -54,21 +52,15 @@ export interface SnapshotChange {
 }
 
 export class Snapshots {
-  readonly #context: ControlContext;
-  readonly #catalog: Catalog;
-  readonly #branches: Branches;
-  readonly #endpoints: Endpoints;
+  readonly #parts: BranchParts;
 
-  constructor(context: ControlContext, catalog: Catalog, branches: Branches, endpoints: Endpoints) {
-    this.#context = context;
-    this.#catalog = catalog;
-    this.#branches = branches;
-    this.#endpoints = endpoints;
+  constructor(parts: BranchParts) {
+    this.#parts = parts;
   }
 
   /** Returns the project's snapshots, newest first. */
   list(projectId: string): BranchRow[] {
-    return this.#context.metadata.all(
+    return this.#parts.context.metadata.all(
       READY_SNAPSHOTS.where('project_id', '=', projectId).orderBy('created_at', 'desc').orderBy('id'),
     );
   }
@@ -85,30 +77,27 @@ export class Snapshots {
     options: SnapshotOptions,
     source = 'console',
   ): Promise<SnapshotChange> {
-    const { metadata, operations, now } = this.#context;
-    const branch = this.#branches.ready(projectId, branchId);
-    await this.#endpoints.catalogSync.look(branch.id);
-    const { points, shardCuts, shardCopies } = this.#branches;
+    const { metadata, operations, now } = this.#parts.context;
+    const branch = this.#parts.branches.ready(projectId, branchId);
+    await this.#parts.endpoints.catalogSync.look(branch.id);
+    const { points, shardCuts, shardCopies } = this.#parts.branches;
     const point = await shardCuts.find(branch, { lsn: options.lsn, timestamp: options.timestamp });
     const at = now();
     const timestampUs = point.timestampUs ?? (point.isHead ? at * 1000 : await points.timestampUs(point));
     const id = newBranchId();
     const operationId = metadata.transaction(() => {
-      const { restricted } = this.#branches.refuseReplaced(branch);
+      const { restricted } = this.#parts.branches.refuseReplaced(branch);
       const snapshotId = newSnapshotId();
-      const row = newBranchRow({
+      insertBranch(metadata, {
         id,
         project_id: projectId,
-        ancestor_timeline_id: point.branch.timeline_id,
-        ancestor_lsn: point.lsn,
-        pg_version: point.branch.pg_version,
-        pg_build: point.branch.pg_build,
+        ...startingAt(point.branch, point.lsn),
         parent_id: branch.id,
         parent_lsn: point.lsn,
         parent_timestamp_us: timestampUs ?? null,
         name: this.#nameFor(branch, options.name, snapshotId),
-        catalog_is_seen: point.isHead && this.#catalog.isInSync(branch) ? 1 : 0,
-        disabled_subscriptions: this.#endpoints.records.subscriptionsOf(branch.id),
+        catalog_is_seen: point.isHead && this.#parts.catalog.isInSync(branch) ? 1 : 0,
+        disabled_subscriptions: this.#parts.endpoints.records.subscriptionsOf(branch.id),
         ids_ahead: sequenceOffsetAt(metadata, point.branch, point.lsn),
         creation_source: source,
         restricted,
@@ -118,17 +107,16 @@ export class Snapshots {
         deleted_at: at,
         created_at: at,
       });
-      metadata.insert('branches', row);
-      this.#catalog.inherit(id, branch, point);
+      this.#parts.catalog.inherit(id, branch, point);
       shardCopies.insert(id, point.cut);
       return operations.begin('snapshot', { projectId, branchId: id });
     });
-    await this.#branches.finishCreate(operationId, id);
+    await this.#parts.branches.finishCreate(operationId, id);
     return { snapshot: this.#row(id), operationIds: [operationId] };
   }
 
   update(projectId: string, snapshotId: string, options: SnapshotUpdateOptions): BranchRow {
-    const { metadata, now } = this.#context;
+    const { metadata, now } = this.#parts.context;
     const expiry = expiryAt(options.expires_at, now());
     return metadata.transaction(() => {
       const row = this.get(projectId, snapshotId);
@@ -142,7 +130,7 @@ export class Snapshots {
   /** Deletes a snapshot. Branches that were restored from it are not affected. */
   delete(projectId: string, snapshotId: string): SnapshotChange {
     const snapshot = this.get(projectId, snapshotId);
-    return { snapshot, operationIds: [this.#branches.remove(snapshot, `, snapshot ${snapshotId},`)] };
+    return { snapshot, operationIds: [this.#parts.branches.remove(snapshot, `, snapshot ${snapshotId},`)] };
   }
 
   /** Returns the ID of the branch that a restore of the snapshot replaces once it is finalized. */
@@ -152,46 +140,40 @@ export class Snapshots {
 
   /** Restores a snapshot into a new branch. With `finalize_restore`, that branch then replaces the target. */
   async restore(project: ProjectRow, snapshotId: string, options: SnapshotRestoreOptions): Promise<BranchChange> {
-    const { metadata, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#parts.context;
     this.get(project.id, snapshotId);
     const isFinal = options.finalize_restore === true;
     const targetId = this.targetOf(project.id, snapshotId, options);
     // Require the target branch to exist only if it is to be replaced or was named explicitly. The snapshot of a
     // deleted branch can therefore still be restored into a new branch.
-    if (isFinal || options.target_branch_id !== undefined) this.#branches.ready(project.id, targetId);
+    if (isFinal || options.target_branch_id !== undefined) this.#parts.branches.ready(project.id, targetId);
     if (isFinal) {
-      const target = this.#branches.get(project.id, targetId);
-      this.#endpoints.catalogSync.locks.refuseRestored(target);
-      this.#branches.shardLocks.rejectBusy(target);
+      const target = this.#parts.branches.get(project.id, targetId);
+      this.#parts.endpoints.catalogSync.locks.refuseRestored(target);
+      this.#parts.branches.shardLocks.rejectBusy(target);
       requireAllowed(metadata, target, 'restore');
     }
     const id = newBranchId();
     const at = now();
     const begun = metadata.transaction(() => {
       const snapshot = this.get(project.id, snapshotId);
-      this.#branches.refuseNameInUse(project.id, options.name);
-      metadata.insert(
-        'branches',
-        newBranchRow({
-          id,
-          project_id: project.id,
-          ancestor_timeline_id: snapshot.timeline_id,
-          ancestor_lsn: snapshot.ancestor_lsn,
-          pg_version: snapshot.pg_version,
-          pg_build: snapshot.pg_build,
-          name: options.name ?? id,
-          catalog_is_seen: snapshot.catalog_is_seen,
-          disabled_subscriptions: snapshot.disabled_subscriptions,
-          ids_ahead: snapshot.ids_ahead,
-          restricted: snapshot.restricted,
-          copy_of: snapshot.parent_id,
-          restored_from: snapshotId,
-          restored_as: targetId,
-          restore_status: 'restored',
-          created_at: at,
-        }),
-      );
-      this.#catalog.inherit(id, snapshot, {
+      this.#parts.branches.refuseNameInUse(project.id, options.name);
+      insertBranch(metadata, {
+        id,
+        project_id: project.id,
+        ...startingAt(snapshot, snapshot.ancestor_lsn),
+        name: options.name ?? id,
+        catalog_is_seen: snapshot.catalog_is_seen,
+        disabled_subscriptions: snapshot.disabled_subscriptions,
+        ids_ahead: snapshot.ids_ahead,
+        restricted: snapshot.restricted,
+        copy_of: snapshot.parent_id,
+        restored_from: snapshotId,
+        restored_as: targetId,
+        restore_status: 'restored',
+        created_at: at,
+      });
+      this.#parts.catalog.inherit(id, snapshot, {
         branch: snapshot,
         keeper: snapshot,
         lsn: snapshot.ancestor_lsn,
@@ -200,24 +182,24 @@ export class Snapshots {
       // Keep the stored passwords for other servers, because the restored branch may replace the snapshot's branch.
       const source = metadata.byId('branches', snapshot.parent_id);
       if (snapshot.restricted === 1 || !haveSameOwner(this.#row(id), source ?? snapshot)) {
-        this.#catalog.isolate(id, 'passwords', () => false);
+        this.#parts.catalog.isolate(id, 'passwords', () => false);
       }
-      const endpoint = this.#endpoints.records.insert(project, id, {});
-      this.#branches.shardCopies.insert(id, this.#branches.shardCuts.ofSnapshot(snapshot));
+      const endpoint = this.#parts.endpoints.records.insert(project, id, {});
+      this.#parts.branches.shardCopies.insert(id, this.#parts.branches.shardCuts.ofSnapshot(snapshot));
       return { endpoint, operationId: operations.begin('snapshot_restore', { projectId: project.id, branchId: id }) };
     });
-    await this.#branches.finishCreate(begun.operationId, id);
+    await this.#parts.branches.finishCreate(begun.operationId, id);
     const created = this.#row(id);
     const operationIds = [begun.operationId];
     try {
       if (isFinal) operationIds.push(...(await this.finalize(project, id, undefined)));
     } catch (error) {
-      if (error instanceof JobCancelled) this.#branches.removeIfUnused(created);
+      if (error instanceof JobCancelled) this.#parts.branches.removeIfUnused(created);
       throw error;
     }
     return {
-      branch: this.#branches.get(project.id, id),
-      endpoints: this.#endpoints.records.ofBranch(id),
+      branch: this.#parts.branches.get(project.id, id),
+      endpoints: this.#parts.endpoints.records.ofBranch(id),
       operationIds,
     };
   }
@@ -227,32 +209,32 @@ export class Snapshots {
    * Resolves to the IDs of the operations.
    */
   async finalize(project: ProjectRow, branchId: string, name: string | undefined): Promise<readonly string[]> {
-    const { metadata, operations } = this.#context;
+    const { metadata, operations } = this.#parts.context;
     const both = () => {
-      const restored = this.#branches.ready(project.id, branchId);
+      const restored = this.#parts.branches.ready(project.id, branchId);
       if (restored.restore_status !== 'restored') {
         const why = restored.restore_status === null ? 'was not restored from a snapshot' : 'is already finalized';
         throw new StrataError('conflict', `branch ${restored.name} ${why}`);
       }
-      return { restored, replaced: this.#branches.ready(project.id, restored.restored_as!) };
+      return { restored, replaced: this.#parts.branches.ready(project.id, restored.restored_as!) };
     };
     const { restored, replaced } = both();
     requireAllowed(metadata, replaced, 'restore');
-    this.#branches.refuseNameInUse(project.id, name);
-    for (const each of [restored, replaced]) this.#branches.shardLocks.rejectBusy(each);
+    this.#parts.branches.refuseNameInUse(project.id, name);
+    for (const each of [restored, replaced]) this.#parts.branches.shardLocks.rejectBusy(each);
     return operations.perform('finalize_restore', { projectId: project.id, branchId }, async (job) => {
       // Finalizing swaps the two branches' endpoints, and with them the computes' directories. So first send to the
       // safekeepers any WAL that exists only in those directories.
       const endWrites = async (): Promise<void> => {
-        for (const each of [restored, replaced]) await this.#branches.shardCopies.endWrites(each);
+        for (const each of [restored, replaced]) await this.#parts.branches.shardCopies.endWrites(each);
       };
-      await this.#endpoints.catalogSync.switchData(job, [replaced, restored], endWrites, () => {
+      await this.#parts.endpoints.catalogSync.switchData(job, [replaced, restored], endWrites, () => {
         const pair = both();
-        this.#branches.refuseNameInUse(project.id, name);
-        this.#exchange(project, pair.restored, pair.replaced, name ?? backupName(this.#context, pair.replaced));
+        this.#parts.branches.refuseNameInUse(project.id, name);
+        this.#exchange(project, pair.restored, pair.replaced, name ?? backupName(this.#parts.context, pair.replaced));
         updateProjectVersion(metadata, branchId);
       });
-      this.#context.log.info(
+      this.#parts.context.log.info(
         { branchId, replaced: replaced.id },
         'finalized a snapshot restore: the restored branch replaced its target',
       );
@@ -261,19 +243,19 @@ export class Snapshots {
   }
 
   schedule(projectId: string, branchId: string): readonly ScheduleItem[] {
-    return JSON.parse(this.#branches.get(projectId, branchId).backup_schedule) as ScheduleItem[];
+    return JSON.parse(this.#parts.branches.get(projectId, branchId).backup_schedule) as ScheduleItem[];
   }
 
   setSchedule(projectId: string, branchId: string, schedule: readonly ScheduleItem[]): void {
     assertSchedule(schedule);
-    const { metadata, now } = this.#context;
-    const { id } = this.#branches.get(projectId, branchId);
+    const { metadata, now } = this.#parts.context;
+    const { id } = this.#parts.branches.get(projectId, branchId);
     metadata.update('branches', id, { backup_schedule: JSON.stringify(schedule), backed_up_at: now() });
   }
 
   /** Takes the scheduled snapshots that are due. After downtime, a branch gets one snapshot, however many it missed. */
   takeDue(): void {
-    const { metadata, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#parts.context;
     const at = now();
     const scheduled = db.selectFrom('branches').selectAll().where('backup_schedule', '<>', lit('[]')).where(IS_VISIBLE);
     for (const branch of metadata.all(scheduled)) {
@@ -294,21 +276,23 @@ export class Snapshots {
    */
   async #takeScheduled(branch: BranchRow, options: SnapshotOptions, at: number): Promise<void> {
     const take = () => this.create(branch.project_id, branch.id, options, SCHEDULED);
-    await auditScheduledSnapshot(this.#context, branch, take).catch((error: unknown) => {
+    await auditScheduledSnapshot(this.#parts.context, branch, take).catch((error: unknown) => {
       if (!(error instanceof JobCancelled)) throw error;
     });
-    this.#context.metadata.run(
+    this.#parts.context.metadata.run(
       db.updateTable('branches').set({ backed_up_at: at }).where('id', '=', branch.id).where('backed_up_at', '<', at),
     );
   }
 
   deleteExpired(): void {
-    const { metadata, now, log } = this.#context;
+    const { metadata, now, log } = this.#parts.context;
     const expired = READY_SNAPSHOTS.where('expires_at', '<=', now()).where(IS_IN_LIVE_PROJECT);
     for (const snapshot of metadata.all(expired)) {
       const { project_id: projectId, holder: id, name } = snapshot;
       log.info({ projectId, snapshotId: id, name }, 'deleting an expired snapshot');
-      auditAutomaticChange(this.#context, 'expiry', snapshotDeletion(snapshot), () => this.delete(projectId, id!));
+      auditAutomaticChange(this.#parts.context, 'expiry', snapshotDeletion(snapshot), () =>
+        this.delete(projectId, id!),
+      );
     }
   }
 
@@ -328,14 +312,14 @@ export class Snapshots {
       .where('deleted_at', 'is', null);
     let id = snapshot.parent_id!;
     for (;;) {
-      const heir = this.#context.metadata.get(heirs.where('backup_id', '=', id));
+      const heir = this.#parts.context.metadata.get(heirs.where('backup_id', '=', id));
       if (heir === undefined) return id;
       ({ id } = heir);
     }
   }
 
   #row(id: string): BranchRow {
-    return this.#context.metadata.byId('branches', id)!;
+    return this.#parts.context.metadata.byId('branches', id)!;
   }
 
   #nameFor(branch: BranchRow, wanted: string | undefined, snapshotId: string): string {
@@ -355,7 +339,7 @@ export class Snapshots {
    * `replaced`, which is renamed to `oldName`. Call it in a transaction.
    */
   #exchange(project: ProjectRow, restored: BranchRow, replaced: BranchRow, oldName: string): void {
-    const { metadata, now } = this.#context;
+    const { metadata, now } = this.#parts.context;
     const at = now();
     const changed = { state_changed_at: at, updated_at: at };
     const snapshot = metadata.get(heldBy('snapshot', restored.restored_from));
@@ -372,7 +356,7 @@ export class Snapshots {
       // Disable the subscriptions of the branch that the snapshot restore replaces, or waking it would consume changes
       // from the publishers' slots.
       copies_subscriptions: 1,
-      disabled_subscriptions: this.#endpoints.records.subscriptionsOf(replaced.id),
+      disabled_subscriptions: this.#parts.endpoints.records.subscriptionsOf(replaced.id),
       ...changed,
     });
     metadata.update('branches', restored.id, {
@@ -406,15 +390,15 @@ export class Snapshots {
     assertMayExpire(metadata, this.#row(restored.id));
     // Swap the endpoints of the two branches. The restored branch's endpoints are marked as deleted during the swap,
     // because a branch must never have two read-write endpoints.
-    const previews = this.#endpoints.records.allOfBranch(restored.id);
+    const previews = this.#parts.endpoints.records.allOfBranch(restored.id);
     for (const { id } of previews) metadata.update('endpoints', id, { deleted_at: at });
-    for (const { id } of this.#endpoints.records.allOfBranch(replaced.id)) {
+    for (const { id } of this.#parts.endpoints.records.allOfBranch(replaced.id)) {
       metadata.update('endpoints', id, { branch_id: restored.id, subscriptions: '[]' });
     }
     for (const { id } of previews) {
       metadata.update('endpoints', id, { branch_id: replaced.id, deleted_at: null, subscriptions: '[]' });
     }
-    this.#branches.shardCopies.afterExchange(restored.id, replaced.id);
+    this.#parts.branches.shardCopies.afterExchange(restored.id, replaced.id);
     // Overwrite the restored branch's role and database metadata with that of the branch that it replaces. The roles in
     // the snapshot then get their current passwords, not those of the snapshot's time. Skip this if only one of the two
     // is restricted, because an unrestricted branch's passwords must not give access to restricted data.
@@ -422,10 +406,10 @@ export class Snapshots {
       for (const table of ['roles', 'databases'] as const) {
         metadata.run(db.deleteFrom(table).where('branch_id', '=', restored.id));
       }
-      this.#catalog.copy(replaced.id, restored.id, true);
-      if (isSeparate) this.#catalog.isolate(restored.id, restricted === 1 ? 'passwords' : 'all');
+      this.#parts.catalog.copy(replaced.id, restored.id, true);
+      if (isSeparate) this.#parts.catalog.isolate(restored.id, restricted === 1 ? 'passwords' : 'all');
     }
-    this.#catalog.markPasswordsPending(restored.id);
+    this.#parts.catalog.markPasswordsPending(restored.id);
     // Record the restore, so that later requests for a past state find the right data. The state at a time between
     // `sharedUntilUs` and the restore exists only in the replaced branch, and is read from there.
     const earlier = metadata.all(
@@ -450,7 +434,7 @@ export class Snapshots {
    * project's development base.
    */
   #moveReferences(replaced: BranchRow, restored: BranchRow): void {
-    const { metadata } = this.#context;
+    const { metadata } = this.#parts.context;
     const settings = JSON.parse(metadata.byId('projects', replaced.project_id)!.settings) as Record<string, unknown>;
     if (settings['development_base_id'] === replaced.id) {
       const moved = { ...settings, development_base_id: restored.id };

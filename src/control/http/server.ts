@@ -12,6 +12,7 @@ import { VERSION_HEADER } from '../../api/client/releases.ts';
 import type { DatabaseImportAdmin } from '../../api/database-imports.ts';
 import type { SafekeeperAdmin } from '../../api/control.ts';
 import { RETRY_AFTER_SECONDS, StrataError, errorTable, publicCode, toStrataError } from '../../base/errors.ts';
+import type { Metric } from '../../base/metrics.ts';
 import { sendErrorsAsJson } from '../../base/net/http-errors.ts';
 import { clientOf, type TrustedProxies } from '../../api/settings/trusted-proxies.ts';
 import type { Health } from '../../api/v2/monitoring.ts';
@@ -30,6 +31,7 @@ import { registerAuditLog } from '../audit/routes/audit-routes.ts';
 import { registerBackups } from '../admin/backup-routes.ts';
 import { registerFollows } from '../follow/routes/follow-routes.ts';
 import { examineFollows } from '../follow/follow-status.ts';
+import { abbreviate } from '../routes/request-fields.ts';
 import { apiOf } from '../routes/serve.ts';
 import type { Consumption } from '../usage/consumption.ts';
 import { registerConsumption } from '../usage/routes/consumption-routes.ts';
@@ -91,35 +93,37 @@ const REQUEST_TIMEOUT_MS = 60_000;
 /** Requests that take longer than this are logged. */
 const SLOW_REQUEST_MS = 100;
 
-export interface ApiServerOptions {
-  readonly control: Control;
-  /** Manages the safekeepers. If absent, the safekeeper routes are not registered. */
-  readonly safekeepers?: SafekeeperAdmin;
-  /** Runs backups. If absent, the backup routes are not registered. */
-  readonly backups?: BackupAdmin;
-  readonly scheduledBackups?: BackupMonitor | undefined;
+/** The administrative functions outside the control plane that the HTTP API exposes, such as backups and logs. */
+export interface PlatformAdmin {
+  readonly safekeepers: SafekeeperAdmin;
+  readonly backups: BackupAdmin;
   readonly recoveryKeys?: RecoveryKeyAdmin;
-  /** Runs database imports. If absent, databases can be imported only with the CLI. */
-  readonly databaseImports?: DatabaseImportAdmin;
-  /** The usage meter. If absent, the API reports no consumption. */
-  readonly consumption?: Consumption;
-  /** Collects the metrics. If absent, `/metrics` is not served. */
-  readonly metrics?: ReadMetrics;
-  /** The recorded metric history. If absent, the API does not serve it. */
-  readonly history?: MetricHistory;
-  /** The source of process and Postgres logs. If absent, the log routes are not registered. */
-  readonly logs?: LogSource;
+  readonly scheduledBackups?: BackupMonitor | undefined;
+  readonly databaseImports: DatabaseImportAdmin;
+  readonly readMetrics: () => Promise<readonly Metric[]>;
+  readonly logs: LogSource;
   /** Returns the kinds of problem that the platform's other processes have, for `/health`. */
   readonly problems?: () => readonly string[];
   /** Manages the nodes of a cluster. Absent on a single machine. */
   readonly nodes?: NodeAdmin;
   /** Gives CLI commands access to the storage services of a multi-host cluster. Absent on a single machine. */
   readonly tools?: StorageTools;
+  readonly trustedProxies?: TrustedProxies | undefined;
+}
+
+/** The routes of an absent administrative function are not registered, except those that need a cluster. */
+export interface ApiServerOptions extends Partial<Omit<PlatformAdmin, 'readMetrics'>> {
+  readonly control: Control;
+  /** The usage meter. If absent, the API reports no consumption. */
+  readonly consumption?: Consumption;
+  /** Collects the metrics. If absent, `/metrics` is not served. */
+  readonly metrics?: ReadMetrics;
+  /** The recorded metric history. If absent, the API does not serve it. */
+  readonly history?: MetricHistory;
   /** Manages users and their sign-in. If omitted, the server has no public URL and no single sign-on. */
   readonly accounts?: Accounts;
   /** In a cluster, resolves when the proxies and agents have received all route and admission rule changes so far. */
   readonly published?: () => Promise<void> | undefined;
-  readonly trustedProxies?: TrustedProxies | undefined;
   /** Returns whether the platform is ready. Called for each request. */
   readonly isReady: () => boolean;
 }
@@ -401,9 +405,4 @@ function describeInvalid(error: InvalidValue | undefined, part: string): string 
       : `must be ${described}`;
   if (error.params?.['missingProperty'] !== undefined) return `${where} ${expected}`;
   return `${where} ${expected}, not ${abbreviate(error.data)}`;
-}
-
-function abbreviate(value: unknown): string {
-  const text = JSON.stringify(value) ?? 'nothing';
-  return text.length > 100 ? `${text.slice(0, 100)}…` : text;
 }

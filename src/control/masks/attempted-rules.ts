@@ -9,7 +9,7 @@ import { recordAhead } from '../core/record-ahead.ts';
 import type { Metadata } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
 import { applyChanges, type IncrementalRefresh } from './incremental-refresh.ts';
-import { type MaskParts, storedReview, updateRules } from './mask-records.ts';
+import { type MaskParts, storedReview } from './mask-records.ts';
 import { correctedRules, recordRuleVersion, ruleVersions } from './rule-versions.ts';
 
 /** Returns true if a refresh that did not finish may have written values that `rules` hide. */
@@ -50,11 +50,11 @@ function recordAttempt(metadata: Metadata, { branch, state, job }: IncrementalRe
   const last = ruleVersions(metadata, branch.project_id).at(-1)?.sequence ?? -1;
   const added = metadata.transaction(() => {
     const attemptedRules = recordRuleVersion(metadata, branch, lsn, state, job.rules, []);
-    updateRules(metadata, id, { review: JSON.stringify({ ...storedReview(metadata, id), attemptedRules }) });
+    metadata.update('masking_rules', id, { review: JSON.stringify({ ...storedReview(metadata, id), attemptedRules }) });
     return ruleVersions(metadata, branch.project_id).find((each) => each.branch_id === id && each.sequence > last);
   });
   return () => {
     if (added !== undefined) metadata.run(db.deleteFrom('rule_versions').where('sequence', '=', added.sequence));
-    updateRules(metadata, id, { review });
+    metadata.update('masking_rules', id, { review });
   };
 }

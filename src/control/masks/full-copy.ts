@@ -9,6 +9,8 @@ import type { ComputeSpec } from '../../api/control.ts';
 import type { MaskJob, MaskOutcome, MaskWatcher } from '../../api/masker/masker.ts';
 import { type ErrorCode, toStrataError } from '../../base/errors.ts';
 import type { TemporaryScope } from '../branches/temporary-branches.ts';
+import { exchangeHidden } from '../history/restores.ts';
+import { postgresOf } from '../metadata/branch-versions.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { canResume, type CopyBranches, INTERRUPTED, recordCopy, recordedCopy } from './interrupted-copy.ts';
 import type { MaskParts, SourceState } from './mask-records.ts';
@@ -54,7 +56,7 @@ export async function copyInFull(parts: MaskParts, copy: Refresh, interrupted?: 
  * child branches. Call this in a transaction, while the masked branch's computes are stopped.
  */
 export function swapTimelines(parts: MaskParts, branch: BranchRow, hiddenId: string, sharedUntilUs: number): void {
-  parts.restores.exchangeHidden(branch, hiddenId, undefined, sharedUntilUs);
+  exchangeHidden(parts, branch, hiddenId, undefined, sharedUntilUs);
   parts.branches.remove(parts.context.metadata.byId('branches', hiddenId)!);
 }
 
@@ -104,22 +106,13 @@ async function stage(parts: MaskParts, scope: TemporaryScope, copy: Refresh, int
 async function createStaged(parts: MaskParts, scope: TemporaryScope, branch: BranchRow, original: BranchRow) {
   const { metadata, storage } = parts.context;
   const staged = metadata.transaction(() => {
-    const row = scope.insert(branch, {
-      pg_version: original.pg_version,
-      pg_build: original.pg_build,
-      restricted: 0,
-      copies_subscriptions: 0,
-    });
+    const row = scope.insert(branch, { ...postgresOf(original), restricted: 0, copies_subscriptions: 0 });
     parts.catalog.isolate(row.id, 'all', () => false);
     return row;
   });
   const { tenantId, timelineId, pgVersion, pgBuild } = specOf(parts, staged.id);
-  await storage.createTimeline({
-    tenantId,
-    timelineId,
-    pgVersion,
-    ancestor: await storage.ensureTemplate(pgVersion, pgBuild),
-  });
+  const ancestor = await storage.ensureTemplate(pgVersion, pgBuild);
+  await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor });
   return staged;
 }
 
@@ -149,11 +142,7 @@ async function fill(parts: MaskParts, original: BranchRow, staged: BranchRow, co
 
 /**
  * Specifies a compute that cannot connect to other servers, from which a user's function could fetch original values.
- * Its roles keep their LOGIN attribute, which the compute of a past state would otherwise remove.
  */
 function specOf({ context: { metadata }, endpoints }: MaskParts, branchId: string): ComputeSpec {
-  const branch = metadata.byId('branches', branchId)!;
-  const spec = endpoints.specs.specOf(metadata.byId('projects', branch.project_id)!, branch, `ep-${branchId}`);
-  const { logins: _, ...catalog } = spec.catalog!;
-  return { ...spec, catalog, isIsolated: true };
+  return { ...endpoints.specs.forCopy(metadata.byId('branches', branchId)!), isIsolated: true };
 }

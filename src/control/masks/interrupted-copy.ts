@@ -5,7 +5,7 @@
 import { NEWER_RULES_CLUSTER_VERSION } from '../core/rules-gate.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
-import { maskedBranches, type MaskParts, type SourceState, storedReview, updateRules } from './mask-records.ts';
+import { maskedBranches, type MaskParts, type SourceState, storedReview } from './mask-records.ts';
 
 /** The stored error of a refresh that the platform's next start repeats. */
 export const INTERRUPTED = 'the platform stopped during the refresh, so nothing of it was applied';
@@ -26,7 +26,7 @@ export function canResume(metadata: Metadata, branch: BranchRow): boolean {
 /** Call this once both timelines exist. Storing the rules at the end of the copy removes the record. */
 export function recordCopy(metadata: Metadata, id: string, { original, staged, atMs }: CopyBranches): void {
   const copy = { originalId: original.id, stagedId: staged.id, atMs };
-  updateRules(metadata, id, { review: JSON.stringify({ ...storedReview(metadata, id), copy }) });
+  metadata.update('masking_rules', id, { review: JSON.stringify({ ...storedReview(metadata, id), copy }) });
 }
 
 /** Returns the unfinished copy of a branch with its state of the source, unless `head` is in another history. */
@@ -36,7 +36,10 @@ export function interruptedCopy(metadata: Metadata, branch: BranchRow, head: Sou
   return { ...copy, state: { ...head, lsn: copy.original.ancestor_lsn, atMs: copy.atMs } };
 }
 
-/** Keeps the sweeper from the branches of each interrupted copy, until it resumes, fails or is deleted. */
+/**
+ * Keeps the sweeper from the branches of each interrupted copy, until it resumes, fails or is deleted. Call this before
+ * the first sweep of temporary branches.
+ */
 export function holdInterruptedCopies({ context: { metadata }, branches }: MaskParts): void {
   for (const { branch } of maskedBranches(metadata)) {
     const copy = recordedCopy(metadata, branch.id);

@@ -3,11 +3,9 @@ import type { BranchPoint } from '../../api/control.ts';
 import type { AcceptedTexts, ReviewedTable } from '../../api/masker/masker.ts';
 import type { MaskRules, MaskVersion } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { Branches } from '../branches/branches.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
-import type { Restores } from '../history/restores.ts';
 import { IS_VISIBLE } from '../metadata/conditions.ts';
 import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
 import type { BranchRow, Metadata, Row } from '../metadata/metadata.ts';
@@ -16,9 +14,7 @@ import { db } from '../metadata/query.ts';
 export type MaskRow = Row<'masked_branches'>;
 
 /** The parts of the control plane that masked branches use. */
-export interface MaskParts extends DiffParts {
-  readonly restores: Restores;
-}
+export type MaskParts = DiffParts;
 
 export interface Masked {
   readonly branch: BranchRow;
@@ -58,10 +54,6 @@ export function maskedBranches(metadata: Metadata, projectId?: string): Masked[]
   return rows.map((mask) => ({ mask, branch: metadata.byId('branches', mask.id)! }));
 }
 
-export function updateMask(metadata: Metadata, id: string, change: Partial<MaskRow>): void {
-  metadata.run(db.updateTable('masked_branches').set(change).where('id', '=', id), id);
-}
-
 export function storedRules(metadata: Metadata, id: string): MaskRules | undefined {
   const { rules } = metadata.byId('masking_rules', id)!;
   return rules === null ? undefined : (JSON.parse(rules) as MaskRules);
@@ -94,11 +86,7 @@ export function storeRules(metadata: Metadata, id: string, rules: MaskRules, rev
     metadata.byId('masking_rules', id)!,
     { rules: JSON.stringify(rules), review: JSON.stringify(review) },
   ];
-  if (was.rules !== is.rules || was.review !== is.review) updateRules(metadata, id, is);
-}
-
-export function updateRules(metadata: Metadata, id: string, change: Partial<Row<'masking_rules'>>): void {
-  metadata.run(db.updateTable('masking_rules').set(change).where('id', '=', id), id);
+  if (was.rules !== is.rules || was.review !== is.review) metadata.update('masking_rules', id, is);
 }
 
 export function secretOf({ secrets }: ControlContext, { id, sealed_secret: sealed }: MaskRow): string {
@@ -119,7 +107,7 @@ export function sourceOf(metadata: Metadata, { branch, mask }: Masked): BranchRo
 
 /** Returns the current state of a branch that is to be masked. */
 export async function headOfSource(
-  { context, branches }: { readonly context: ControlContext; readonly branches: Branches },
+  { context, branches }: MaskParts,
   { project_id: projectId, id }: BranchRow,
 ): Promise<SourceState> {
   const source = branches.ready(projectId, id);

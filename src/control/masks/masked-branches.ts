@@ -15,22 +15,23 @@ import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { protectionOf } from '../access/restriction.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
-import { newBranchRow } from '../branches/branch-row.ts';
+import { insertBranch, rootTimeline } from '../branches/branch-row.ts';
 import { type BranchCreateOptions, refuseUnsupported } from '../branches/branches.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
-import { newBranchId, newTimelineId } from '../core/ids.ts';
+import { newBranchId } from '../core/ids.ts';
 import { usableMaskVersion } from '../core/rules-gate.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import { hasTransactionEnded } from '../merge/fast-forward-check.ts';
 import { lastRetained } from '../merge/merge-base.ts';
+import { postgresOf } from '../metadata/branch-versions.ts';
 import { isUnsettled } from '../metadata/managed-branches.ts';
 import type { BranchRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { requireClusterVersion } from '../metadata/settings.ts';
 import { applyNewRules, correctsAttempt } from './attempted-rules.ts';
 import { copyInFull } from './full-copy.ts';
 import { applyChanges, rollBack } from './incremental-refresh.ts';
 import { inspect, tryCopy } from './inspection.ts';
-import { holdInterruptedCopies, INTERRUPTED, interruptedCopy } from './interrupted-copy.ts';
+import { INTERRUPTED, interruptedCopy } from './interrupted-copy.ts';
 import {
   headOfSource,
   type Masked,
@@ -44,7 +45,6 @@ import {
   storedReview,
   storedRules,
   storeRules,
-  updateMask,
 } from './mask-records.ts';
 import { adoptProposedRules } from './proposed-rules.ts';
 import { recordRuleVersion } from './rule-versions.ts';
@@ -98,19 +98,17 @@ export class MaskedBranches {
     const { metadata, secrets, now } = context;
     this.requireSupported(source);
     refuseUnsupported({}, endpointOptions);
-    const [id, timelineId, at] = [newBranchId(), newTimelineId(), now()];
+    const [id, at] = [newBranchId(), now()];
     return metadata.transaction(() => {
       branches.refuseNameInUse(project.id, options.name);
-      const branch = newBranchRow({
+      const branch = insertBranch(metadata, {
         ...{ id, project_id: project.id, name: options.name ?? id, created_at: at, init_source: 'masked' },
-        ...{ timeline_id: timelineId, ancestor_timeline_id: timelineId, ancestor_lsn: 0 },
-        pg_version: source.pg_version,
-        pg_build: source.pg_build,
+        ...rootTimeline(),
+        ...postgresOf(source),
         annotation: JSON.stringify(options.annotation ?? {}),
         ...protectionOf(metadata, options),
         ...expiryAt(options.expires_at, at),
       });
-      metadata.insert('branches', branch);
       metadata.insert('masked_branches', {
         ...{ id, source_branch_id: source.id, refresh_seconds: options.refreshSeconds ?? null },
         sealed_secret: secrets.seal(randomBytes(32).toString('base64url'), secretContext(id)),
@@ -126,8 +124,7 @@ export class MaskedBranches {
   /** Throws unless the branch can be the source of a masked branch now. */
   requireSupported(source: BranchRow): void {
     const { metadata } = this.#parts.context;
-    const obstacle = clusterVersionObstacle(metadata, CLUSTER_VERSION);
-    if (obstacle !== undefined) throw new StrataError('conflict', `cannot mask a branch yet, because ${obstacle}`);
+    requireClusterVersion(metadata, CLUSTER_VERSION, 'mask a branch');
     requireAllowed(metadata, source, 'mask');
   }
 
@@ -175,11 +172,6 @@ export class MaskedBranches {
     });
   }
 
-  /** Call this before the first sweep of temporary branches. */
-  holdInterrupted(): void {
-    holdInterruptedCopies(this.#parts);
-  }
-
   /** Starts the refreshes that are due or were interrupted, and cancels those of deleted branches. */
   look(): void {
     const { metadata, operations, now } = this.#parts.context;
@@ -220,7 +212,7 @@ export class MaskedBranches {
     const { context, endpoints } = this.#parts;
     const { metadata, operations, now } = context;
     const { id } = masked.branch;
-    updateMask(metadata, id, { operation_id: running.id, started_at: now() });
+    metadata.update('masked_branches', id, { operation_id: running.id, started_at: now() });
     this.#running.set(id, running);
     const work = async () => {
       const run = await this.#bringUpToDate(masked, options, running).catch(async (error: unknown) => {
@@ -253,7 +245,7 @@ export class MaskedBranches {
       if (branch.state !== 'init') error = before === INTERRUPTED ? null : before;
       else this.#parts.branches.remove(branch);
     }
-    updateMask(metadata, id, { operation_id: null, ended_at: now(), error });
+    metadata.update('masked_branches', id, { operation_id: null, ended_at: now(), error });
   }
 
   async #bringUpToDate(masked: Masked, options: RefreshOptions, running: Job): Promise<MaskRun> {
@@ -296,7 +288,11 @@ export class MaskedBranches {
       storeRules(metadata, branch.id, rules, { lineage, tables: outcome.reviewedTables, maskVersion, acceptedTexts });
       dequeue();
       const { timelineId, lsn, atMs } = state;
-      updateMask(metadata, branch.id, { source_timeline_id: timelineId, source_lsn: lsn, source_at: atMs });
+      metadata.update('masked_branches', branch.id, {
+        source_timeline_id: timelineId,
+        source_lsn: lsn,
+        source_at: atMs,
+      });
     };
     const onWritten = (outcome: MaskOutcome, fromLsn: number) => {
       record(outcome);

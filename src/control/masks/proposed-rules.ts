@@ -17,14 +17,7 @@ import {
 } from '../merge/request-records.ts';
 import { partialRunOf } from '../merge/scripts/script-records.ts';
 import { inspect, NO_RULES, problemsOf } from './inspection.ts';
-import {
-  headOfSource,
-  maskedBranches,
-  type MaskParts,
-  type SourceState,
-  storedRules,
-  updateRules,
-} from './mask-records.ts';
+import { headOfSource, maskedBranches, type MaskParts, type SourceState, storedRules } from './mask-records.ts';
 
 const NEXT_STEP = 'correct them with "strata merge-requests update --masking-rules"';
 
@@ -85,7 +78,7 @@ export async function adoptProposedRules(parts: MaskParts, id: string, state: So
   const dequeue = (): void => {
     if (due.length === 0) return;
     const left = queuedRules(metadata, id).filter((each) => !due.some((adopted) => nameOf(adopted) === nameOf(each)));
-    updateRules(metadata, id, { proposed: JSON.stringify(left) });
+    metadata.update('masking_rules', id, { proposed: JSON.stringify(left) });
   };
   return { rules: withRules(rules, due.toReversed()), dequeue };
 }

@@ -12,7 +12,7 @@ import { originalsOf } from '../access/restriction.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
 import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
-import { db, lit } from '../metadata/query.ts';
+import { db } from '../metadata/query.ts';
 import { maskedBranches, type MaskParts, storedReview, storedRules } from './mask-records.ts';
 import type { MaskedBranches, RefreshOptions } from './masked-branches.ts';
 import { correctedRules, ruleVersions } from './rule-versions.ts';
@@ -136,8 +136,7 @@ function remove({ context: { metadata }, branches }: MaskParts, { id }: BranchRo
     throw new StrataError('locked', `${problem}: try again in a moment`);
   }
   if (branch.deleted_at === null) branches.shardLocks.rejectBusy(branches.ready(branch.project_id, id));
-  const children = db.updateTable('branches').where('parent_id', '=', id).where('kind', '=', lit('branch'));
-  metadata.run(children.set({ parent_id: branch.parent_id, parent_lsn: null, parent_timestamp_us: null }));
+  branches.reassignChildren(branch);
   return branches.remove(branch);
 }
 

@@ -16,6 +16,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { sequenceOffsetAt, allocateSequenceOffset } from '../branches/disjoint-sequences.ts';
 import { withComparedBranches } from '../diff/branch-rows.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
+import { endOfSharedHistoryUs, exchangeHidden } from '../history/restores.ts';
 import type { BranchRow, RoleRow } from '../metadata/metadata.ts';
 import {
   comesFromSeparateBranch,
@@ -60,7 +61,7 @@ export async function switchContents(
   inspection: Inspection,
   options: Switch,
 ): Promise<BranchRow> {
-  const { branches, restores, endpoints, context } = parts;
+  const { branches, endpoints, context } = parts;
   const { metadata, storage } = context;
   const { branch, contents } = replacement;
   const endpoint = { type: 'read_write', suspend_timeout_seconds: NEVER_SUSPEND } as const;
@@ -80,13 +81,13 @@ export async function switchContents(
   // failing early avoids disconnecting clients for a fast-forward that would be rejected anyway.
   await refuseWritten(parts, branch, inspection.head);
   const point = { branch: staged, keeper: staged, lsn: staged.ancestor_lsn, isHead: false };
-  const sharedUntilUs = await restores.sharedUntilUs(branch, point);
+  const sharedUntilUs = await endOfSharedHistoryUs(parts, branch, point);
   const check = async (): Promise<void> => {
     await storage.endWrites(branch.timeline_id);
     await refusePrepared(parts, branch, await refuseWritten(parts, branch, inspection.head));
   };
   await endpoints.catalogSync.switchData(options.job, [branches.refuseReplaced(branch)], check, () => {
-    restores.exchangeHidden(branch, staged.id, options.backupName, sharedUntilUs);
+    exchangeHidden(parts, branch, staged.id, options.backupName, sharedUntilUs);
     metadata.update('branches', branch.id, { ids_ahead: idsAhead, ids_apart: branch.ids_apart && idsAhead });
     options.record({ end, counterparts });
   });

@@ -11,7 +11,7 @@ import type { ControlContext } from '../core/context.ts';
 import { branchPointOf } from '../metadata/branch-versions.ts';
 import { IS_STORED } from '../metadata/conditions.ts';
 import { db } from '../metadata/query.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { requireClusterVersion } from '../metadata/settings.ts';
 import { earlierMerges, renumberingsOf } from './earlier-merges.ts';
 import { type Contents, headOf, isIn, type Merge, MergeGraph } from './merge-graph.ts';
 import type { MergeParts } from './merge-parts.ts';
@@ -61,8 +61,7 @@ export async function findBase(
   const inTheirs = graph.contentsOf(headOf(pair.source));
   const sharesRows = [...graph.pastOf(headOf(pair.branch)).keys()].some((timelineId) => inTheirs.has(timelineId));
   const copy = sharesRows ? undefined : branches.points.schemaCopyOf(pair.source);
-  const obstacle = copy && clusterVersionObstacle(metadata, SCHEMA_ONLY_CLUSTER_VERSION);
-  if (obstacle) throw new StrataError('conflict', `cannot merge a schema-only branch yet, because ${obstacle}`);
+  if (copy) requireClusterVersion(metadata, SCHEMA_ONLY_CLUSTER_VERSION, 'merge a schema-only branch');
   const merged = await newestRetained(context, graph, pair, (each) => !isRenumbered(each));
   const isAfterRefresh =
     copy?.init_source === 'masked' && (merged === undefined || merged.owner.init_source === 'masked');

@@ -6,14 +6,12 @@ import type { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { CommitRange } from '../commits/resolve-commits.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
-import type { Restores } from '../history/restores.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import type { Projects } from '../projects/projects.ts';
 
 /** The parts of the control plane that a merge uses. */
 export interface MergeParts extends DiffParts {
   readonly projects: Projects;
-  readonly restores: Restores;
   /** Serializes the merges of each project. */
   readonly merges: KeyedMutex;
 }

@@ -9,7 +9,7 @@ import { StrataError } from '../../base/errors.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import { db } from '../metadata/query.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { requireClusterVersion } from '../metadata/settings.ts';
 import { recordStarted } from './branch-merge.ts';
 import type { MergeParts } from './merge-parts.ts';
 import { changeStatus, closureOf, type MergeRequestRow, unfinishedRequests } from './request-records.ts';
@@ -51,8 +51,7 @@ export class MergeRequests {
   ): MergeRequestRow {
     const { metadata, now } = this.#parts.context;
     const { project_id: projectId } = branch;
-    const obstacle = clusterVersionObstacle(metadata, CLUSTER_VERSION);
-    if (obstacle !== undefined) throw new StrataError('conflict', `cannot request a merge yet, because ${obstacle}`);
+    requireClusterVersion(metadata, CLUSTER_VERSION, 'request a merge');
     if (source.id === branch.id) {
       throw new StrataError('bad-request', `branch ${branch.name} cannot be merged into itself`);
     }

@@ -2,7 +2,6 @@
 import type { ReviewedTable } from '../../api/masker/masker.ts';
 import { RowCounter } from '../../api/merge/row-counter.ts';
 import type { RowlessTerms, RowTally } from '../../api/merge/rowless.ts';
-import { StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
 import { originalsOf } from '../access/restriction.ts';
@@ -10,7 +9,7 @@ import { beginningOf, withComparedRows } from '../diff/branch-rows.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
 import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { requireClusterVersion } from '../metadata/settings.ts';
 import { currentLayout } from '../metadata/shard-layouts.ts';
 import type { MergeParts, MergeTerms } from './merge-parts.ts';
 import { rejectsScripts } from './scripts/attachments.ts';
@@ -26,8 +25,7 @@ export async function rowlessTerms(
 ): Promise<RowlessTerms> {
   const { metadata, storage } = parts.context;
   const { source, branch } = pair;
-  const obstacle = clusterVersionObstacle(metadata, CLUSTER_VERSION);
-  if (obstacle) throw new StrataError('conflict', `cannot merge a schema without its rows yet, because ${obstacle}`);
+  requireClusterVersion(metadata, CLUSTER_VERSION, 'merge a schema without its rows');
   const isStandIn = standIn.id !== branch.id;
   const copy = parts.branches.points.schemaCopyOf(source);
   return {

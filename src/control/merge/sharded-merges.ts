@@ -11,7 +11,7 @@ import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
 import { refusalsOf, requireAllowed } from '../core/branch-traits.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { requireClusterVersion } from '../metadata/settings.ts';
 import { currentLayout, servingShards, shardNameOf } from '../metadata/shard-layouts.ts';
 import type { MergeParts, MergeTerms } from './merge-parts.ts';
 
@@ -45,9 +45,7 @@ export function checkTraits(
   if (hasRows && options.schema_only !== true && options.preview !== true && options.isReviewed !== true) {
     need('merge_rows');
   }
-  const obstacle = clusterVersionObstacle(metadata, SHARD_COMPARISON_VERSION);
-  if (obstacle === undefined) return;
-  throw new StrataError('conflict', `cannot merge into a sharded branch yet, because ${obstacle}`);
+  requireClusterVersion(metadata, SHARD_COMPARISON_VERSION, 'merge into a sharded branch');
 }
 
 /**

@@ -63,7 +63,7 @@ export async function findChangeSince(
   { seen, lsn, withSequences }: Since,
   database: string | undefined,
 ): Promise<string | undefined> {
-  const seenLsn = (await parts.branches.point(projectId, branchId, { lsn: seen })).lsn;
+  const seenLsn = (await parts.branches.points.find(parts.branches.ready(projectId, branchId), { lsn: seen })).lsn;
   if (seenLsn === lsn) return undefined;
   const points = { base: { branchId, lsn: seen }, changed: { branchId, lsn: formatLsn(lsn) } };
   return findChange(parts, projectId, points, database, [], withSequences);

@@ -112,6 +112,23 @@ export function heldBy(kind: BranchKind, holder: string | Parameter<string> | nu
   return db.selectFrom('branches').selectAll().where('kind', '=', lit(kind)).where('holder', '=', holder);
 }
 
+/** Selects the backup branches that hold the branch's data from before its restores and swaps. */
+export function backupsOf(branchId: string) {
+  return db
+    .selectFrom('restores')
+    .innerJoin('branches', 'branches.id', 'backup_id')
+    .selectAll('branches')
+    .where('branch_id', '=', branchId);
+}
+
+/** Like `backupsOf`, but only those that users can read, newest first. */
+export function readableBackupsOf(branchId: string) {
+  return backupsOf(branchId)
+    .where('restored_at', 'is not', null)
+    .where('deleted_at', 'is', null)
+    .orderBy('restored_at', 'desc');
+}
+
 function projectIsLive(projectId: Expression<string>): Condition {
   return branches.exists(
     db

@@ -336,11 +336,7 @@ export class Metadata {
   }
 
   /** Sets columns of the row with that id. */
-  update<Table extends 'projects' | 'branches' | 'endpoints' | 'operations' | 'api_keys' | 'users' | 'audit_entries'>(
-    table: Table,
-    id: string | number,
-    change: Partial<NewRow<Table>>,
-  ): void {
+  update<Table extends TableWithId>(table: Table, id: string | number, change: Partial<NewRow<Table>>): void {
     if (table === 'branches') change = withKeptFor(change);
     const columns = Object.keys(change);
     if (columns.length === 0) return;

@@ -161,3 +161,9 @@ export function clusterVersionObstacle(metadata: Metadata, needed: number): stri
   if (version >= needed) return undefined;
   return `the cluster has version ${version}: upgrade all nodes, and run "strata cluster finalize"`;
 }
+
+/** Throws `conflict` unless the cluster has version `needed`. `attempt` completes the words "cannot … yet". */
+export function requireClusterVersion(metadata: Metadata, needed: number, attempt: string): void {
+  const obstacle = clusterVersionObstacle(metadata, needed);
+  if (obstacle !== undefined) throw new StrataError('conflict', `cannot ${attempt} yet, because ${obstacle}`);
+}

@@ -16,15 +16,11 @@ import type { ImportProgress } from '../../api/pageserver.ts';
 import { completeBuildAdvice } from '../../api/settings/pg-builds.ts';
 import type { DataImportOptions } from '../../api/v2/imports.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
-import type { Branches } from '../branches/branches.ts';
-import type { ControlContext } from '../core/context.ts';
 import { db, lit } from '../metadata/query.ts';
 import type { DeletedProjects } from './deleted-projects.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
 import { newImportId } from '../core/ids.ts';
-import { auditAutomaticChange, projectRemoval } from '../audit/automatic-changes.ts';
 import { chooseAmong, knownBuilds } from '../core/pg-builds.ts';
-import type { Projects } from './projects.ts';
+import type { ProjectParts } from './projects.ts';
 import type { BranchRow, EndpointRow, ImportRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';
 
 export interface BegunImport {
@@ -39,29 +35,17 @@ const FAILED_RETENTION_MS = 24 * 3_600_000;
 const PROGRESS_INTERVAL_MS = 1000;
 const ABANDONED = 'the platform stopped before the import finished, and the import was rolled back: run it again';
 
-export class Imports {
-  readonly #context: ControlContext;
-  readonly #projects: Projects;
-  readonly #deletedProjects: DeletedProjects;
-  readonly #branches: Branches;
-  readonly #endpoints: Endpoints;
+type ImportParts = ProjectParts & { readonly deletedProjects: DeletedProjects };
 
-  constructor(
-    context: ControlContext,
-    projects: Projects,
-    deletedProjects: DeletedProjects,
-    branches: Branches,
-    endpoints: Endpoints,
-  ) {
-    this.#context = context;
-    this.#projects = projects;
-    this.#deletedProjects = deletedProjects;
-    this.#branches = branches;
-    this.#endpoints = endpoints;
+export class Imports {
+  readonly #parts: ImportParts;
+
+  constructor(parts: ImportParts) {
+    this.#parts = parts;
   }
 
   get(id: string): ImportRow {
-    const row = this.#context.metadata.byId('imports', id);
+    const row = this.#parts.context.metadata.byId('imports', id);
     if (row === undefined) throw new StrataError('not-found', `import ${id} does not exist`);
     return row;
   }
@@ -69,7 +53,7 @@ export class Imports {
   /** Returns the import's progress, or undefined unless storage is reading the data directory. */
   progress(row: ImportRow): Promise<ImportProgress | undefined> {
     return row.state === 'importing'
-      ? this.#context.storage.importProgress(row.timeline_id)
+      ? this.#parts.context.storage.importProgress(row.timeline_id)
       : Promise.resolve(undefined);
   }
 
@@ -78,11 +62,11 @@ export class Imports {
    * `bad-request` if the directory cannot be imported.
    */
   async begin(options: DataImportOptions): Promise<BegunImport> {
-    const { storage, operations, metadata, now } = this.#context;
+    const { storage, operations, metadata, now } = this.#parts.context;
     const { pgVersion, notes, usesLz4 } = await storage.inspectImport(options.data_directory);
-    const known = await knownBuilds(this.#context, pgVersion);
+    const known = await knownBuilds(this.#parts.context, pgVersion);
     // The directory can have values that are compressed with LZ4, which only a scan of all its tables would find.
-    const pgBuild = chooseAmong(this.#context, known, pgVersion, options.pg_build, ['icu', 'lz4']);
+    const pgBuild = chooseAmong(this.#parts.context, known, pgVersion, options.pg_build, ['icu', 'lz4']);
     const build = known.find(({ name }) => name === pgBuild);
     if (usesLz4 && options.pg_build === undefined && build?.features.includes('lz4') === false) {
       throw new StrataError(
@@ -92,7 +76,7 @@ export class Imports {
       );
     }
     const id = newImportId();
-    const inserted = await this.#projects.insertWith(
+    const inserted = await this.#parts.projects.insertWith(
       {
         pg_version: pgVersion,
         pg_build: pgBuild,
@@ -122,7 +106,7 @@ export class Imports {
     operations.inBackground(`import ${id}`, work);
     return {
       row: this.get(id),
-      project: this.#projects.get(branch.project_id),
+      project: this.#parts.projects.get(branch.project_id),
       branch,
       endpoint,
       operationIds: [operationId],
@@ -134,7 +118,7 @@ export class Imports {
    * then be deleted instead.
    */
   cancel(id: string): ImportRow {
-    const { operations } = this.#context;
+    const { operations } = this.#parts.context;
     const row = this.get(id);
     if (row.state === 'starting' || row.state === 'finished') {
       throw new StrataError(
@@ -154,14 +138,14 @@ export class Imports {
 
   /** An interrupted import is not resumed, because its directory may have changed and its client has disconnected. */
   abandon({ id, branch_id: branchId }: OperationRow): Promise<unknown> {
-    const { metadata, operations } = this.#context;
+    const { metadata, operations } = this.#parts.context;
     operations.job(id).cancel(new StrataError('unavailable', ABANDONED));
     return this.#read(id, metadata.get(db.selectFrom('imports').selectAll().where('branch_id', '=', branchId))!);
   }
 
   #read(operationId: string, row: ImportRow): Promise<unknown> {
-    const { storage } = this.#context;
-    return this.#branches.finishCreate(operationId, row.branch_id, {
+    const { storage } = this.#parts.context;
+    return this.#parts.branches.finishCreate(operationId, row.branch_id, {
       create: async (job, timeline) => {
         await job.step('copy');
         const poll = () => this.progress(row).then((read) => (job.progress = () => read && formatProgress(read)));
@@ -179,13 +163,13 @@ export class Imports {
   }
 
   #setState(id: string, state: ImportRow['state'], error: string | null): void {
-    const { metadata, now } = this.#context;
+    const { metadata, now } = this.#parts.context;
     metadata.run(db.updateTable('imports').set({ state, error, updated_at: now() }).where('id', '=', id));
   }
 
   /** After a restart, retries the first compute start of each import whose data directory was fully read. */
   resume(): void {
-    const { metadata, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#parts.context;
     metadata.run(
       db
         .deleteFrom('imports')
@@ -194,7 +178,7 @@ export class Imports {
         .where('project_id', 'not in', db.selectFrom('projects').select('id')),
     );
     for (const row of metadata.all(db.selectFrom('imports').selectAll().where('state', '=', lit('starting')))) {
-      if (!this.#projects.has(row.project_id)) continue;
+      if (!this.#parts.projects.has(row.project_id)) continue;
       operations.inBackground(`import ${row.id}`, this.#adopt(row.id));
     }
   }
@@ -202,7 +186,7 @@ export class Imports {
   /** Runs the compute's first start, which adopts the cluster. adoption-notes.ts stores the resulting report. */
   async #adopt(id: string): Promise<void> {
     const row = this.get(id);
-    const { records, lifecycle } = this.#endpoints;
+    const { records, lifecycle } = this.#parts.endpoints;
     const [endpoint] = records.ofBranch(row.branch_id);
     try {
       if (endpoint === undefined) throw new StrataError('not-found', `branch ${row.branch_id} has no endpoint`);
@@ -216,17 +200,8 @@ export class Imports {
       this.#setState(id, 'failed', `the cluster was read, but could not be started: ${message}`);
       // Remove the project of the failed import, unless `keep` is set or it has a user's branch. If a user has deleted
       // the project meanwhile, do not remove it, so that it can still be recovered.
-      if (
-        row.keep === 0 &&
-        this.#projects.has(row.project_id) &&
-        !this.#deletedProjects.keepIfBranched(row.project_id)
-      ) {
-        auditAutomaticChange(
-          this.#context,
-          'unfinished import',
-          projectRemoval(this.#projects.get(row.project_id)),
-          () => this.#deletedProjects.remove(row.project_id),
-        );
+      if (row.keep === 0 && this.#parts.projects.has(row.project_id)) {
+        this.#parts.deletedProjects.removeUnfinished(this.#parts.projects.get(row.project_id));
       }
       throw error;
     }

@@ -2,22 +2,17 @@
  * Updates a project. Enabling logical replication first suspends the project's computes, because Postgres reads
  * `wal_level` only at startup.
  */
-import { type BranchOperation, refusal } from '../../api/access/branch-rules.ts';
-import { refusalsOf } from '../core/branch-traits.ts';
+import type { BranchOperation } from '../../api/access/branch-rules.ts';
+import { requireAllowed } from '../core/branch-traits.ts';
 import { preloadsScheduler } from '../endpoints/compute-specs.ts';
 import { hasLogicalReplication } from '../endpoints/logical-replication.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
 import { db } from '../metadata/query.ts';
 import type { ProjectRow } from '../metadata/metadata.ts';
-import type { Projects, ProjectUpdateOptions } from './projects.ts';
-import type { BranchParts } from '../branches/branch-parts.ts';
-
-export interface ProjectUpdateParts extends BranchParts {
-  readonly projects: Projects;
-}
+import type { ProjectParts, ProjectUpdateOptions } from './projects.ts';
 
 export async function updateProject(
-  { projects, branches, endpoints, context }: ProjectUpdateParts,
+  { projects, branches, endpoints, context }: ProjectParts,
   projectId: string,
   options: ProjectUpdateOptions,
 ): Promise<ProjectRow> {
@@ -25,9 +20,8 @@ export async function updateProject(
     options.settings?.['enable_logical_replication'] === true && !hasLogicalReplication(projects.get(projectId));
   const requireOfAll = (operation: BranchOperation): void => {
     for (const each of branches.kept(projectId)) {
-      const trait = refusalsOf(context.metadata, each)[operation];
-      if (trait === undefined) continue;
-      throw refusal(operation, trait, each.kind === 'branch' ? `branch ${each.name}` : labelOf(context.metadata, each));
+      const label = each.kind === 'branch' ? undefined : labelOf(context.metadata, each);
+      requireAllowed(context.metadata, each, operation, label);
     }
   };
   if (

@@ -15,15 +15,14 @@ import { StrataError } from '../../base/errors.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import { assertAllowedIps } from '../../api/settings/allowed-ips.ts';
 import { assertStrictness } from '../access/restriction.ts';
-import { newBranchRow } from '../branches/branch-row.ts';
-import type { Branches } from '../branches/branches.ts';
-import { type Catalog, type NewRole, prepareRole } from '../endpoints/catalog.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
+import { insertBranch, rootTimeline } from '../branches/branch-row.ts';
+import { type NewRole, prepareRole } from '../endpoints/catalog.ts';
 import { changedDefaults, type SizeOptions } from '../endpoints/compute-size.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
 import { assertDatabaseName, assertRoleName, DEFAULT_DATABASE_NAME, DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
-import { newBranchId, newProjectId, newTenantId, newTimelineId } from '../core/ids.ts';
+import { newBranchId, newProjectId, newTenantId } from '../core/ids.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from '../core/pagination.ts';
 import { chooseBuild } from '../core/pg-builds.ts';
 import { type Postgres, postgresOf } from '../metadata/branch-versions.ts';
@@ -87,17 +86,15 @@ export interface InsertedProject {
   readonly operationId: string;
 }
 
-export class Projects {
-  readonly #context: ControlContext;
-  readonly #catalog: Catalog;
-  readonly #branches: Branches;
-  readonly #endpoints: Endpoints;
+export interface ProjectParts extends BranchParts {
+  readonly projects: Projects;
+}
 
-  constructor(context: ControlContext, catalog: Catalog, branches: Branches, endpoints: Endpoints) {
-    this.#context = context;
-    this.#catalog = catalog;
-    this.#branches = branches;
-    this.#endpoints = endpoints;
+export class Projects {
+  readonly #parts: BranchParts;
+
+  constructor(parts: BranchParts) {
+    this.#parts = parts;
   }
 
   get(projectId: string): ProjectRow {
@@ -112,13 +109,9 @@ export class Projects {
 
   /** Like `get()`, but also returns a deleted project that can still be recovered. */
   kept(projectId: string): ProjectRow {
-    const { metadata, now } = this.#context;
-    const recoverable = db
-      .selectFrom('projects')
-      .selectAll()
-      .where('id', '=', projectId)
-      .where('recoverable_until', '>', now());
-    return metadata.get(recoverable) ?? this.get(projectId);
+    const { metadata, now } = this.#parts.context;
+    const row = metadata.byId('projects', projectId);
+    return row !== undefined && (row.recoverable_until ?? 0) > now() ? row : this.get(projectId);
   }
 
   count(): number {
@@ -126,7 +119,7 @@ export class Projects {
       .selectFrom('projects')
       .select((eb) => eb.fn.countAll<number>().as('count'))
       .where('deleted_at', 'is', null);
-    return this.#context.metadata.get(query)!.count;
+    return this.#parts.context.metadata.get(query)!.count;
   }
 
   /**
@@ -146,7 +139,7 @@ export class Projects {
     if (after.length !== 2 || typeof after[0] !== 'number') {
       throw new StrataError('bad-request', `invalid cursor: ${JSON.stringify(page.cursor)}`);
     }
-    const { metadata, now } = this.#context;
+    const { metadata, now } = this.#parts.context;
     const [createdAt, id] = after as readonly [number, string];
     const items = metadata.all(
       db
@@ -169,18 +162,18 @@ export class Projects {
 
   /** `chosenBuild` is the result of `chooseBuild`, if the caller has it. */
   async create(options: ProjectCreateOptions, chosenBuild?: string | null): Promise<CreatedProject> {
-    const { storage, config } = this.#context;
+    const { storage, config } = this.#parts.context;
     const pgVersion = options.pg_version ?? config.defaultPgVersion;
     const { role_name: roleName = DEFAULT_ROLE_NAME, database_name: databaseName = DEFAULT_DATABASE_NAME } =
       options.branch ?? {};
-    refusePgVersion(this.#context, pgVersion);
+    refusePgVersion(this.#parts.context, pgVersion);
     assertAllowedIps(options.settings?.['allowed_ips']);
     assertRoleName(roleName);
     assertDatabaseName(databaseName);
     const pgBuild =
-      chosenBuild !== undefined ? chosenBuild : await chooseBuild(this.#context, pgVersion, options.pg_build);
+      chosenBuild !== undefined ? chosenBuild : await chooseBuild(this.#parts.context, pgVersion, options.pg_build);
     const [template, role] = await Promise.all([storage.ensureTemplate(pgVersion, pgBuild), prepareRole(roleName)]);
-    const begun = this.#context.metadata.transaction(() => {
+    const begun = this.#parts.context.metadata.transaction(() => {
       const inserted = this.#insert(
         options,
         { pg_version: pgVersion, pg_build: pgBuild },
@@ -188,15 +181,15 @@ export class Projects {
         'create_timeline',
         template,
       );
-      this.#catalog.insertDatabase(inserted.branch.id, databaseName, role.name);
+      this.#parts.catalog.insertDatabase(inserted.branch.id, databaseName, role.name);
       return inserted;
     });
     const { project, branch } = begun;
-    await this.#branches.finishCreate(begun.operationId, branch.id);
-    const started = this.#endpoints.lifecycle.start(project.id, begun.endpoint.id);
+    await this.#parts.branches.finishCreate(begun.operationId, branch.id);
+    const started = this.#parts.endpoints.lifecycle.start(project.id, begun.endpoint.id);
     return {
       project: this.get(project.id),
-      branch: this.#branches.get(project.id, branch.id),
+      branch: this.#parts.branches.get(project.id, branch.id),
       endpoint: started.endpoint,
       operationIds: [begun.operationId, ...started.operationIds],
       password: role.password,
@@ -213,11 +206,11 @@ export class Projects {
     ancestor: BranchPoint | undefined,
     also: (inserted: InsertedProject & { readonly ownerName: string }) => void,
   ): Promise<InsertedProject> {
-    refusePgVersion(this.#context, options.pg_version);
+    refusePgVersion(this.#parts.context, options.pg_version);
     const roleName = options.branch?.role_name ?? DEFAULT_ROLE_NAME;
     assertRoleName(roleName);
     const role = await prepareRole(roleName);
-    return this.#context.metadata.transaction(() => {
+    return this.#parts.context.metadata.transaction(() => {
       const inserted = this.#insert(options, postgresOf(options), role, kind, ancestor);
       also({ ...inserted, ownerName: role.name });
       return inserted;
@@ -235,10 +228,9 @@ export class Projects {
     kind: JobKind,
     ancestor: BranchPoint | undefined,
   ): InsertedProject {
-    const { metadata, operations, now } = this.#context;
+    const { metadata, operations, now } = this.#parts.context;
     const projectId = newProjectId();
     const branchId = newBranchId();
-    const timelineId = newTimelineId();
     const createdAt = now();
     const project: ProjectRow = {
       id: projectId,
@@ -267,12 +259,13 @@ export class Projects {
       restricted_branching: 'maintainers',
       strict_restriction: 0,
     };
-    const branch = newBranchRow({
+    metadata.insert('projects', project);
+    changeQuota(metadata, projectHolder(projectId), readQuota(options.settings?.['quota'], QUOTA_PATH));
+    const branch = insertBranch(metadata, {
       id: branchId,
       project_id: projectId,
-      timeline_id: timelineId,
-      ancestor_timeline_id: ancestor?.timelineId ?? timelineId,
-      ancestor_lsn: ancestor?.lsn ?? 0,
+      ...rootTimeline(),
+      ...(ancestor && { ancestor_timeline_id: ancestor.timelineId, ancestor_lsn: ancestor.lsn }),
       ...postgres,
       name: options.branch?.name ?? DEFAULT_BRANCH_NAME,
       is_default: 1,
@@ -283,16 +276,13 @@ export class Projects {
       annotation: JSON.stringify(options.branch?.annotations ?? {}),
       created_at: createdAt,
     });
-    metadata.insert('projects', project);
-    changeQuota(metadata, projectHolder(projectId), readQuota(options.settings?.['quota'], QUOTA_PATH));
-    metadata.insert('branches', branch);
-    this.#catalog.insertRole(branch, role);
-    const endpoint = this.#endpoints.records.insert(project, branchId, {});
+    this.#parts.catalog.insertRole(branch, role);
+    const endpoint = this.#parts.endpoints.records.insert(project, branchId, {});
     return { project, branch, endpoint, operationId: operations.begin(kind, { projectId, branchId }) };
   }
 
   update(projectId: string, options: ProjectUpdateOptions): ProjectRow {
-    const { metadata, now } = this.#context;
+    const { metadata, now } = this.#parts.context;
     assertAllowedIps(options.settings?.['allowed_ips']);
     return metadata.transaction(() => {
       const project = this.get(projectId);
@@ -320,7 +310,7 @@ export class Projects {
   }
 
   #find(projectId: string): ProjectRow | undefined {
-    const row = this.#context.metadata.byId('projects', projectId);
+    const row = this.#parts.context.metadata.byId('projects', projectId);
     return row?.deleted_at === null ? row : undefined;
   }
 }

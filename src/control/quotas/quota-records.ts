@@ -6,12 +6,11 @@
  * because connection strings still work after a key is revoked.
  */
 import { NO_LIMITS, QUOTA_FIELDS, type QuotaLimits } from '../../api/settings/quotas.ts';
-import { StrataError } from '../../base/errors.ts';
 import { isProductionHome } from '../core/production.ts';
 import { IS_IN_LIVE_PROJECT, IS_SHARD, IS_STORED } from '../metadata/conditions.ts';
 import type { BranchRow, Metadata, Row } from '../metadata/metadata.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { requireClusterVersion } from '../metadata/settings.ts';
 import { homeOf } from '../metadata/shard-layouts.ts';
 
 export type QuotaRow = Row<'quotas'>;
@@ -123,8 +122,7 @@ export function changeQuota(
 ): void {
   const row = { ...quotaOf(metadata, holder), ...change };
   const isLimiting = hasLimits(row) || row.is_isolated === 1;
-  const obstacle = isLimiting ? clusterVersionObstacle(metadata, QUOTAS_CLUSTER_VERSION) : undefined;
-  if (obstacle !== undefined) throw new StrataError('conflict', `cannot set a quota yet, because ${obstacle}`);
+  if (isLimiting) requireClusterVersion(metadata, QUOTAS_CLUSTER_VERSION, 'set a quota');
   metadata.transaction(() => {
     if (metadata.byId('quotas', row.id)) metadata.run(db.deleteFrom('quotas').where('id', '=', row.id), row.id);
     if (isLimiting) metadata.insert('quotas', row);

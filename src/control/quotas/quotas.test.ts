@@ -5,6 +5,7 @@ import { fails } from '../../../test/harness/fake-world.ts';
 import { shardedShop } from '../../../test/harness/sharded-shop.ts';
 import { addBranch, type Caller, callerOf, type Place, team } from '../../../test/harness/team.ts';
 import type { Quota } from '../../api/v2/team/quotas.ts';
+import { restoreBranch } from '../history/restores.ts';
 import { Settings } from '../metadata/settings.ts';
 import { allQuotas, deleteUnusedQuotas } from './quota-records.ts';
 
@@ -110,7 +111,7 @@ test('at the quota of active computes, a reset works while its sharded source is
   computes.samples.set(child.endpoint, BUSY);
   await api.ok(200, 'PATCH', at, { project: { settings: { quota: { active_computes: 1 } } } });
   control.endpoints.lifecycle.suspend(project.id, source.endpoint);
-  await control.restores.restore(project, child.branch, { source_branch_id: source.branch });
+  await restoreBranch(control, project.id, child.branch, { source_branch_id: source.branch });
   assert.equal(computes.running(source.endpoint), undefined);
 });
 

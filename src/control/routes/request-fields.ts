@@ -298,7 +298,7 @@ function isUnserved(field: Field): field is UnsupportedField {
   return typeof field === 'object' && typeof field['isHarmless'] === 'function';
 }
 
-function abbreviate(value: unknown): string {
-  const text = JSON.stringify(value);
+export function abbreviate(value: unknown): string {
+  const text = JSON.stringify(value) ?? 'nothing';
   return text.length > LONGEST_VALUE ? `${text.slice(0, LONGEST_VALUE)}…` : text;
 }

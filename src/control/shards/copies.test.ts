@@ -6,6 +6,7 @@ import { DECLARATION, shardedShop } from '../../../test/harness/sharded-shop.ts'
 import type { Branch } from '../../api/v2/branches.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
+import { restoreBranch } from '../history/restores.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 
 const WHOLE = ['s1 0-4096'];
@@ -95,7 +96,7 @@ test('a point-in-time branch gets the shard layout of that time while it is reta
 test('restoring a sharded branch stops its shards, replaces their endpoints, and can be undone', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
-  const { restores, branches, endpoints, operations } = world.control;
+  const { branches, endpoints, operations } = world.control;
   const lsn = commit(world, shop.shards()[0]!);
   const time = mark(world);
   commit(world, shop.shards()[0]!);
@@ -104,7 +105,7 @@ test('restoring a sharded branch stops its shards, replaces their endpoints, and
   const oldIds = shop.writerIds();
   endpoints.records.update(shop.project.id, oldIds[0]!, { suspend_timeout_seconds: 77 });
 
-  const { backup } = await restores.restore(shop.project, shop.branchId, {
+  const { backup } = await restoreBranch(world.control, shop.project.id, shop.branchId, {
     source_branch_id: shop.branchId,
     source_timestamp: time,
   });
@@ -115,7 +116,7 @@ test('restoring a sharded branch stops its shards, replaces their endpoints, and
   for (const id of oldIds) await assert.rejects(endpoints.lifecycle.wake(id!), fails('not-found'));
   assert.equal(endpoints.records.row(shop.writerIds()[0]!)!.suspend_timeout_seconds, 77);
 
-  await restores.restore(shop.project, shop.branchId, { source_branch_id: backup.id });
+  await restoreBranch(world.control, shop.project.id, shop.branchId, { source_branch_id: backup.id });
   assert.deepEqual(shop.ranges(), shop.ranges(backup.id));
 });
 
@@ -144,7 +145,7 @@ test('a new sharded branch is removed if creating a shard fails, and resumed aft
   const copies = {
     branch: (world: World, { project }: Shop) => world.control.branches.create(project, { name: 'copy' }, [{}]),
     restore: (world: World, { project, branchId }: Shop) =>
-      world.control.restores.restore(project, branchId, {
+      restoreBranch(world.control, project.id, branchId, {
         source_branch_id: branchId,
         source_timestamp: mark(world),
         preserve_under_name: 'copy',
@@ -183,13 +184,16 @@ test('a new sharded branch is removed if creating a shard fails, and resumed aft
 test('restores and deletions are rejected during a shard split, while branching only waits', async () => {
   await using world = new World();
   const shop = await shardedShop(world);
-  const { restores, branches, catalogChanges, deletedBranches } = world.control;
+  const { branches, catalogChanges, deletedBranches } = world.control;
   world.metadata.update('branches', shop.branchId, { is_default: 0 });
   const waiting: Promise<unknown>[] = [];
   world.shards.before = async (name) => {
     if (name !== 'adopt') return;
     const options = { source_branch_id: shop.branchId, source_timestamp: mark(world) };
-    await assert.rejects(restores.restore(shop.project, shop.branchId, options), fails('locked', 'shards split'));
+    await assert.rejects(
+      restoreBranch(world.control, shop.project.id, shop.branchId, options),
+      fails('locked', 'shards split'),
+    );
     assert.throws(() => deletedBranches.delete(shop.project.id, shop.branchId), fails('locked', 'shards split'));
     const source = world.computes.clusters.get(shop.row().timeline_id)!;
     for (const { timelineId } of world.computes.specs.values()) world.computes.clusters.set(timelineId, source);
@@ -283,7 +287,7 @@ test('a restriction covers all shards, and a child branch cannot reach their ear
 
 test('in a diff, parent_lsn stands for the branch point of all shards, also after several restores', async () => {
   await using world = new World();
-  const { branches, restores } = world.control;
+  const { branches } = world.control;
   const shop = await shardedShop(world, 's1');
   const firstLsn = commit(world, shop.shards()[0]!);
   const { id, parent_lsn: parentLsn } = (await branches.create(shop.project, {}, [])).branch;
@@ -292,7 +296,7 @@ test('in a diff, parent_lsn stands for the branch point of all shards, also afte
     assert.deepEqual([lsn, cut!.points.map((point) => point.lsn)], [parentLsn, [firstLsn]]);
     world.nowMs += 1000;
     for (const shard of [shop.row(id), ...shop.shards(id)]) commit(world, shard);
-    await restores.restore(shop.project, id, { source_branch_id: id, source_timestamp: mark(world) });
+    await restoreBranch(world.control, shop.project.id, id, { source_branch_id: id, source_timestamp: mark(world) });
   }
   const other = { lsn: formatLsn(shop.row(id).ancestor_lsn) };
   await assert.rejects(branches.shardCuts.findForDiff(shop.row(id), other), fails('bad-request', 'only one shard'));

@@ -2,19 +2,11 @@
 import type { Job } from '../../api/jobs/job.ts';
 import { allDone } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { Branches } from '../branches/branches.ts';
-import type { ControlContext } from '../core/context.ts';
-import type { Catalog } from '../endpoints/catalog.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 import { currentLayout, type Layout, servingShards } from '../metadata/shard-layouts.ts';
 import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 
-export interface ShardParts {
-  readonly context: ControlContext;
-  readonly catalog: Catalog;
-  readonly branches: Branches;
-  readonly endpoints: Endpoints;
-}
+export type ShardParts = BranchParts;
 
 export interface ShardedBranch {
   readonly home: BranchRow;
@@ -36,15 +28,8 @@ export interface AwakeShard {
   rejectRestarted(): void;
 }
 
-/** Returns the branch, or throws `locked` while it is being created or restored. */
-export function changeableBranch({ branches, endpoints }: ShardParts, projectId: string, branchId: string): BranchRow {
-  const branch = branches.ready(projectId, branchId);
-  endpoints.catalogSync.locks.refuseRestored(branch);
-  return branch;
-}
-
 export function shardedBranch(parts: ShardParts, projectId: string, branchId: string): ShardedBranch {
-  const home = changeableBranch(parts, projectId, branchId);
+  const home = parts.branches.changeable(projectId, branchId);
   const layout = currentLayout(parts.context.metadata, home);
   if (layout !== undefined) return { home, layout };
   throw new StrataError('conflict', `branch ${home.name} is not sharded: run "strata shards init" first`);
@@ -52,7 +37,7 @@ export function shardedBranch(parts: ShardParts, projectId: string, branchId: st
 
 /** Throws if a restore has replaced the branch's timeline. Call it in the transaction that stores a layout. */
 export function rejectReplaced(parts: ShardParts, home: BranchRow): void {
-  if (changeableBranch(parts, home.project_id, home.id).timeline_id === home.timeline_id) return;
+  if (parts.branches.changeable(home.project_id, home.id).timeline_id === home.timeline_id) return;
   throw new StrataError('conflict', `branch ${home.name} was restored meanwhile, so nothing was changed: try again`);
 }
 

@@ -11,7 +11,6 @@ import { initShards, removeShards } from './declaration.ts';
 import { DEFAULT_TIMEOUT_MS, type Switched } from './layout-switch.ts';
 import { ShardMonitor } from './shard-monitor.ts';
 import {
-  changeableBranch,
   runningEndpoints,
   shardedBranch,
   type ShardJob,
@@ -143,7 +142,7 @@ export class Shards {
     name: 'init' | 'remove' | 'split' | 'undo',
     work: (home: BranchRow, job: Job) => Promise<T>,
   ): Promise<T> {
-    const read = () => changeableBranch(this.#parts, projectId, branchId);
+    const read = () => this.#parts.branches.changeable(projectId, branchId);
     return this.#parts.context.operations.perform(`shard_${name}`, { projectId, branchId: read().id }, (job) =>
       this.#parts.branches.shardLocks.operation(branchId, name, () => work(read(), job), job.signal),
     );

@@ -7,8 +7,9 @@
  */
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { timeLimitSignal } from '../../base/time-limit.ts';
-import { newBranchRow } from '../branches/branch-row.ts';
+import { insertBranch } from '../branches/branch-row.ts';
 import { newBranchId } from '../core/ids.ts';
+import { postgresOf } from '../metadata/branch-versions.ts';
 import {
   branchOfShard,
   insertLayout,
@@ -104,19 +105,17 @@ function insertShard({ context, catalog, endpoints }: ShardParts, { home, layout
   const { metadata, now } = context;
   return metadata.transaction(() => {
     const current = metadata.byId('branches', source.branch.id)!;
-    const row = newBranchRow({
+    const row = insertBranch(metadata, {
       ...shardColumns(home, newBranchId(), `s${layout.nextNumber}`),
       ancestor_timeline_id: source.branch.timeline_id,
       ancestor_lsn: 0,
-      pg_version: home.pg_version,
-      pg_build: home.pg_build,
+      ...postgresOf(home),
       parent_id: source.branch.id,
       catalog_is_seen: current.catalog_is_seen,
       inherited_secrets: current.inherited_secrets,
       isolated_lsn: current.isolated_lsn,
       created_at: now(),
     });
-    metadata.insert('branches', row);
     catalog.copy(source.branch.id, row.id, true);
     endpoints.shards.createMissing(home, [row]);
     return row;

@@ -12,21 +12,13 @@ import type { UpgradeInventory } from '../../api/agent.ts';
 import type { BranchPoint, ComputeSpec } from '../../api/control.ts';
 import { completeBuildAdvice } from '../../api/settings/pg-builds.ts';
 import { recordTransfer } from '../access/lineage.ts';
-import type { Branches } from '../branches/branches.ts';
-import type { ControlContext } from '../core/context.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 import { isProductionHome } from '../core/production.ts';
 import { type Ownership, quotasCovering } from '../quotas/quota-records.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { rejection, rejectObstacles, roleWarningsOf, type Upgrade } from './upgrade-plan.ts';
 import type { TemporaryScope } from '../branches/temporary-branches.ts';
 import { branchPointOf } from '../metadata/branch-versions.ts';
-
-export interface CopyParts {
-  readonly context: ControlContext;
-  readonly branches: Branches;
-  readonly endpoints: Endpoints;
-}
 
 export interface UpgradedCopy {
   readonly id: string;
@@ -38,7 +30,7 @@ export interface UpgradedCopy {
  * visible to users.
  */
 export class UpgradedCopies implements Disposable {
-  readonly #parts: CopyParts;
+  readonly #parts: BranchParts;
   readonly #upgrade: Upgrade;
   readonly #scope: TemporaryScope;
   readonly #result: Ownership;
@@ -46,7 +38,7 @@ export class UpgradedCopies implements Disposable {
   #roleWarnings: readonly string[] = [];
 
   /** `result` describes the upgraded branch. The computes of the upgrade get its priority and its quotas. */
-  constructor(parts: CopyParts, upgrade: Upgrade, result: Ownership = upgrade.branch) {
+  constructor(parts: BranchParts, upgrade: Upgrade, result: Ownership = upgrade.branch) {
     this.#result = result;
     this.#parts = parts;
     this.#upgrade = upgrade;
@@ -106,20 +98,12 @@ export class UpgradedCopies implements Disposable {
     const copy = this.#insert(point);
     const spec = this.#specOf(copy);
     const { tenantId, timelineId, pgVersion } = spec;
+    const timeline = { tenantId, timelineId, pgVersion, ancestor: point };
     await job.step('copy');
     let notes: readonly string[] = [];
     if (method === 'dump') await this.#dump(job, point, copy, true);
-    else if (method === 'reindex') await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor: point });
-    else
-      ({ notes } = await storage.upgrades!.createTimeline({
-        tenantId,
-        timelineId,
-        pgVersion,
-        fromBuild,
-        toBuild,
-        ancestor: point,
-        signal: job.signal,
-      }));
+    else if (method === 'reindex') await storage.createTimeline(timeline);
+    else ({ notes } = await storage.upgrades!.createTimeline({ ...timeline, fromBuild, toBuild, signal: job.signal }));
     await job.step('finish');
     await this.#withCompute(spec, async () => {
       if (method === 'reindex' || (method === 'pg_upgrade' && differences.losesLz4)) await this.#checkBuild(job, spec);

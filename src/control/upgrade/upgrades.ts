@@ -20,33 +20,28 @@ import { ownerOf } from '../access/access.ts';
 import { protectionOf } from '../access/restriction.ts';
 import { assertWithinSandbox } from '../access/sandbox-limits.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 import { type BranchChange, type BranchCreateOptions, refuseUnsupported } from '../branches/branches.ts';
 import { sequenceOffsetAt } from '../branches/disjoint-sequences.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
-import type { Catalog } from '../endpoints/catalog.ts';
 import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
-import type { RestoredBranch, Restores } from '../history/restores.ts';
+import { exchangeHidden, type RestoredBranch } from '../history/restores.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import { chooseMethod, rejection, type Upgrade, warningsOf } from './upgrade-plan.ts';
-import { type CopyParts, UpgradedCopies, type UpgradedCopy } from './upgraded-copies.ts';
+import { UpgradedCopies, type UpgradedCopy } from './upgraded-copies.ts';
 import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
 import { type BuildChange, planBuildChange } from './build-differences.ts';
-
-export interface UpgradeParts extends CopyParts {
-  readonly catalog: Catalog;
-  readonly restores: Restores;
-}
 
 interface Reported {
   readonly upgrade: UpgradeReport;
 }
 
 export class Upgrades {
-  readonly #parts: UpgradeParts;
+  readonly #parts: BranchParts;
   /** The branches that are being upgraded in place. */
   readonly #running = new Set<string>();
 
-  constructor(parts: UpgradeParts) {
+  constructor(parts: BranchParts) {
     this.#parts = parts;
   }
 
@@ -202,7 +197,7 @@ export class Upgrades {
     copies: UpgradedCopies,
     backupName: string | undefined,
   ): Promise<UpgradedCopy> {
-    const { context, branches, endpoints, restores } = this.#parts;
+    const { context, branches, endpoints } = this.#parts;
     const { metadata, storage, now } = context;
     const { branch, to, method } = upgrade;
     const rejectChanged = (): BranchRow => {
@@ -226,7 +221,7 @@ export class Upgrades {
       const subscriptions = endpoints.records.subscriptionsOf(branch.id);
       // The last argument is the time up to which the upgraded branch and its backup branch have the same history. It
       // is 0 for an upgrade by dump and restore, because the new timeline has none of the earlier history.
-      restores.exchangeHidden(branch, copy!.id, backupName, method === 'dump' ? 0 : now() * 1000);
+      exchangeHidden(this.#parts, branch, copy!.id, backupName, method === 'dump' ? 0 : now() * 1000);
       metadata.update('branches', branch.id, {
         copies_subscriptions: 0,
         disabled_subscriptions: subscriptions,

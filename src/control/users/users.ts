@@ -7,7 +7,7 @@ import type { ProjectRole } from '../../api/access/policy.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Metadata, Row, UserRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { requireClusterVersion } from '../metadata/settings.ts';
 
 /**
  * The first cluster version that supports users. An earlier control plane would give every user's API key the rights of
@@ -138,6 +138,5 @@ export class Users {
  * the rejected action, for the message "cannot … yet".
  */
 export function assertUsersPossible(metadata: Metadata, attempt: string): void {
-  const obstacle = clusterVersionObstacle(metadata, USERS_CLUSTER_VERSION);
-  if (obstacle !== undefined) throw new StrataError('conflict', `cannot ${attempt} yet, because ${obstacle}`);
+  requireClusterVersion(metadata, USERS_CLUSTER_VERSION, attempt);
 }

@@ -212,8 +212,20 @@ function assertUsable(path: string, platform: string): void {
   };
   const file = names.includes(BACKUP_FILE_NAME) ? readBackupFile(path) : undefined;
   if (names.includes(STARTED)) refuse('is the data directory of a platform (new, or started from a backup)');
+  if (file === undefined && isBackupStore(path)) {
+    const advice = 'to add a backup, encrypt it too (--encrypt), or choose another directory';
+    throw new StrataError('conflict', `${path} contains encrypted backups: ${advice}`);
+  }
   if (file === undefined) refuse(`contains files that are not a backup (${names.slice(0, 3).join(', ')})`);
   else if (file.platform !== platform) refuse('contains a backup of another platform');
+}
+
+/** backup-store.ts describes this file. */
+function isBackupStore(path: string): boolean {
+  const name = join(path, 'platform');
+  return (
+    statSync(name, { throwIfNoEntry: false })?.isFile() === true && readFileSync(name).includes('strata-backup-store ')
+  );
 }
 
 function readBackupFile(path: string): BackupFile | undefined {

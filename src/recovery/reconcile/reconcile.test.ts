@@ -3,6 +3,7 @@ import { test } from 'node:test';
 import { World } from '../../../test/harness/fake-world.ts';
 import { shardedShop } from '../../../test/harness/sharded-shop.ts';
 import { noteStarted, recordMerge } from '../../control/branches/merge-records.ts';
+import { restoreBranch } from '../../control/history/restores.ts';
 import { db } from '../../control/metadata/query.ts';
 import { templateTimelineId } from '../../orchestration/storage/template.ts';
 import type { RecoveredTimeline } from './context.ts';
@@ -150,7 +151,7 @@ test('a branch that was restored to a lost point gets its previous data back', a
   const source = await branch('source');
   const stored = world.storage.timelines.get(source.timeline_id)!;
   stored.head += 800;
-  const restored = await world.control.restores.restore(project, main.id, { source_branch_id: source.id });
+  const restored = await restoreBranch(world.control, project.id, main.id, { source_branch_id: source.id });
   stored.head -= 400;
   world.storage.timelines.delete(restored.branch.timeline_id);
   assert.match(await recover(world), /branch main .* has lost a restore/);

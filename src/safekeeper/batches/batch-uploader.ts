@@ -42,7 +42,7 @@ const BATCH_BYTES = 2 * WAL_SEGMENT_SIZE;
 const SMALL_BYTES_MAX = 2 * 1024 * 1024;
 /** Less WAL than this says too little about the rate at which a timeline writes. */
 const FAST_BYTES_MIN = 1024 * 1024;
-/** The time that a commit can normally take to reach the safekeeper (docs/internals/decisions/commit-path.md). */
+/** The time that a commit can normally take to reach the safekeeper (docs/internals/recovery/wal.md). */
 const TRANSIT_MS = 600;
 /** A sweep merges the batches if there are this many small ones, because a recovery must read them all. */
 const MERGE_COUNT = 100;

@@ -1,6 +1,6 @@
 /**
- * Backs the table in docs/guides/extensions.md. One source has all extensions of a build. Strata follows it, masks it
- * and takes it over, and each extension must do its job on each resulting branch.
+ * Backs "Move a database with extensions" in docs/guides/extensions.md. One source has all extensions of a build.
+ * Strata follows it, masks it and takes it over, and each extension must do its job on each resulting branch.
  */
 import assert from 'node:assert/strict';
 import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';

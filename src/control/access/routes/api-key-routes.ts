@@ -15,7 +15,7 @@ import type { ApiScope } from '../../routes/serve.ts';
 import { ORGANIZATION_ID, USER_ID } from '../../routes/shapes.ts';
 import type { ApiKeyRow, Metadata } from '../../metadata/metadata.ts';
 import { changeQuota, keyHolder, quotaOf } from '../../quotas/quota-records.ts';
-import { clusterVersionObstacle } from '../../metadata/settings.ts';
+import { requireClusterVersion } from '../../metadata/settings.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
 import { rejectUnsupportedFields } from '../../routes/request-fields.ts';
 import { assertOrganization } from '../../users/routes/user-routes.ts';
@@ -114,8 +114,7 @@ function termsOf({ branches, context }: Control, access: Access, body: BodyOf<'P
   const expiresAt = expiryAt(body.expires_at, context.now())?.expires_at ?? null;
   const terms = { user_id: access.key.user_id, expires_at: expiresAt };
   if (sandbox === undefined && expiresAt === null) return terms;
-  const obstacle = clusterVersionObstacle(context.metadata, LIMITS_CLUSTER_VERSION);
-  if (obstacle !== undefined) throw new StrataError('conflict', `cannot limit an API key yet, because ${obstacle}`);
+  requireClusterVersion(context.metadata, LIMITS_CLUSTER_VERSION, 'limit an API key');
   if (sandbox === undefined) return terms;
   if (projectId === undefined) throw new StrataError('bad-request', 'a sandbox key needs a project: set project_id');
   if (scope !== 'all') {

@@ -52,7 +52,7 @@ export function registerRoles({ serve, show, control }: ApiScope): void {
               passwordOf: () => password,
             }),
           };
-    await control.endpoints.catalogSync.refreshOrWake(catalogChanges.changeable(project, branch));
+    await control.endpoints.catalogSync.refreshOrWake(control.branches.changeable(project, branch));
     // Build the connection string once before the password is reset, so that invalid arguments are rejected first.
     connection(undefined);
     const { operationId, ...reset } = await control.resetPassword(project, branch, role);

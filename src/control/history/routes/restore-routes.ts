@@ -4,9 +4,10 @@ import { sourceWarnings } from '../../follow/deviations.ts';
 import { resetSchema, schemaSourceOf } from '../schema-resets.ts';
 import { rejectUnsupportedFields, restoreFields, schemaResetFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
+import { restoreBranch } from '../restores.ts';
 
 export function registerRestores({ serve, show, control }: ApiScope): void {
-  const { projects, branches, restores, deletedBranches, endpoints, context } = control;
+  const { projects, branches, deletedBranches, endpoints, context } = control;
   serve('POST /projects/:project/branches/:branch/reset_schema', async ({ params, body, access }) => {
     rejectUnsupportedFields(body, schemaResetFields);
     const branch = branches.ready(params.project, params.branch);
@@ -22,7 +23,7 @@ export function registerRestores({ serve, show, control }: ApiScope): void {
     const { project, branch } = request.params;
     request.access.requireOnBranch('branch.copy', project, request.body.source_branch_id);
     if (request.body.open === true) branches.restrictedRows.keepOpen(request.access, branches.get(project, branch));
-    const restored = await restores.restore(projects.get(project), branch, request.body);
+    const restored = await restoreBranch(control, projects.get(project).id, branch, request.body);
     return {
       branch: {
         ...show.branch(restored.branch),

@@ -8,7 +8,7 @@ import type { Masking, MaskPurge, MaskRun } from '../../../api/v2/masks/masks.ts
 import { StrataError } from '../../../base/errors.ts';
 import { formatLsn } from '../../../postgres/lsn.ts';
 import { holdersOf } from '../../access/lineage.ts';
-import { storedReview, updateRules } from '../mask-records.ts';
+import { storedReview } from '../mask-records.ts';
 import { maskMetrics } from '../mask-status.ts';
 import { purgeDerived } from '../purge.ts';
 import { copyMetadata } from '../../metadata/metadata-copy.ts';
@@ -82,7 +82,7 @@ test('a branch gets the newest masks only at a full copy, and only once the clus
   assert.deepEqual(await run({ full: true }), ['copy', 1]);
   // Release 0.13 stores no version.
   const { maskVersion: _, ...review } = storedReview(metadata, id)!;
-  updateRules(metadata, id, { review: JSON.stringify(review) });
+  metadata.update('masking_rules', id, { review: JSON.stringify(review) });
   settings.set('cluster-version', '15');
   assert.deepEqual(await run(), ['changes', 1]);
   failAt(api, 'fill');

@@ -10,7 +10,7 @@ import { requestEntry } from '../../audit/request-audit.ts';
 import { acceptRules } from '../../core/rules-gate.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
 import { checkedRules, maskedTables, previewOf, problemsOf, tryRules } from '../inspection.ts';
-import { headOfSource, maskedBranches, sourceOf, type SourceState, storedRules, updateMask } from '../mask-records.ts';
+import { headOfSource, maskedBranches, sourceOf, type SourceState, storedRules } from '../mask-records.ts';
 import { purgeDerived } from '../purge.ts';
 import { requireReference, rulesForDraft, rulesForTrial, rulesWithReference, withReference } from '../reference.ts';
 import { suggestions } from '../suggestions.ts';
@@ -152,7 +152,7 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
 
   serve('PATCH /projects/:project/branches/:branch/masks', (request) => {
     const { branch } = masks.refreshable(request.params.project, request.params.branch);
-    updateMask(metadata, branch.id, { refresh_seconds: request.body.refresh_interval_seconds });
+    metadata.update('masked_branches', branch.id, { refresh_seconds: request.body.refresh_interval_seconds });
     return { masking: masking(request) };
   });
 }

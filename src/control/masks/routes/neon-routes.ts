@@ -8,7 +8,7 @@ import type { Access } from '../../access/access.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
 import { inspect, NO_RULES } from '../inspection.ts';
-import { type Masked, sourceOf, type SourceState, updateRules } from '../mask-records.ts';
+import { type Masked, sourceOf, type SourceState } from '../mask-records.ts';
 import { maskingOf } from '../mask-status.ts';
 import { completeRules, translateRule } from '../neon-rules.ts';
 import type { Metadata } from '../../metadata/metadata.ts';
@@ -81,7 +81,7 @@ export function registerAnonymizedBranches({ serve, show, control }: ApiScope): 
         { ...asked, annotation: annotation ?? create.annotation_value ?? {} },
         checked,
       );
-      updateRules(metadata, branch.id, { neon_rules: JSON.stringify(rules) });
+      metadata.update('masking_rules', branch.id, { neon_rules: JSON.stringify(rules) });
       return branch;
     });
     if (body?.start_anonymization === true) await start(masks.get(project.id, id), rules);
@@ -101,7 +101,7 @@ export function registerAnonymizedBranches({ serve, show, control }: ApiScope): 
   serve('PATCH /projects/:project/branches/:branch/masking_rules', ({ params, body, access }) => {
     rulesOf(masks.refreshable(params.project, params.branch), access);
     body.masking_rules.forEach(translateRule);
-    updateRules(metadata, params.branch, { neon_rules: JSON.stringify(body.masking_rules) });
+    metadata.update('masking_rules', params.branch, { neon_rules: JSON.stringify(body.masking_rules) });
     return { masking_rules: body.masking_rules };
   });
 

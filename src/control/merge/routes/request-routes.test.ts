@@ -25,7 +25,11 @@ test('a merge request needs the right to manage its source branch, and starts no
   await using api = new Api();
   const { main, staging, developer, sandboxKey, viewer, asking, branchOf } = await setUp(api);
   const [devs, jobs] = [await branchOf(developer), await branchOf(sandboxKey)];
-  await api.refused(403, ['does not belong to devi'], ...asking(staging, main, developer));
+  await api.refused(
+    403,
+    ['does not belong to devi, so changing a branch requires the role maintainer'],
+    ...asking(staging, main, developer),
+  );
   await api.refused(403, ['viewer'], ...asking(devs, main, viewer));
   await api.refused(404, ['does not exist'], ...asking(jobs, main, sandboxKey));
   await api.refused(400, ['itself'], ...asking(devs, devs, developer));

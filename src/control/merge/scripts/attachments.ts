@@ -10,7 +10,7 @@ import { refusalsOf, requireAllowed } from '../../core/branch-traits.ts';
 import { acceptRules } from '../../core/rules-gate.ts';
 import type { Metadata } from '../../metadata/metadata.ts';
 import { db } from '../../metadata/query.ts';
-import { clusterVersionObstacle } from '../../metadata/settings.ts';
+import { requireClusterVersion } from '../../metadata/settings.ts';
 import type { MergeParts } from '../merge-parts.ts';
 import { type MergeRequestRow, voidReviews } from '../request-records.ts';
 import { partialRunOf, scriptOf, type ScriptSummary, statementsOf } from './script-records.ts';
@@ -34,8 +34,7 @@ export function attach(parts: MergeParts, request: MergeRequestRow, asked: Reque
   const { metadata } = parts.context;
   const { script, masking_rules: rules } = asked;
   if (script === undefined && rules === undefined) return;
-  const obstacle = clusterVersionObstacle(metadata, CLUSTER_VERSION);
-  if (obstacle !== undefined) throw new StrataError('conflict', `cannot attach anything yet, because ${obstacle}`);
+  requireClusterVersion(metadata, CLUSTER_VERSION, 'attach anything');
   const { id } = request;
   const stored = { id, script_sql: null, masking_rules: null, ...metadata.byId('merge_attachments', id) };
   const change = { revision: request.revision + 1, script: request.script, script_run: request.script_run };
