@@ -364,7 +364,8 @@ export class ProposerPeer {
         keepsFrames: false,
         onClose: (error) => {
           this.#connection = undefined;
-          this.#lastError = error;
+          // Our own close must not hide the reason of an earlier failure.
+          if (!this.#closed || this.#lastError === undefined) this.#lastError = error;
           this.#waitingForDrain = false;
           this.#recovery?.abort();
           this.#roomWaiter?.();

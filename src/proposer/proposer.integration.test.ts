@@ -1,5 +1,6 @@
 /** Tests proposers against real in-process safekeepers, with real sockets and disks. */
 import assert from 'node:assert/strict';
+import { subscribe, unsubscribe } from 'node:diagnostics_channel';
 import { once } from 'node:events';
 import { mkdtemp, rm } from 'node:fs/promises';
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net';
@@ -385,10 +386,19 @@ test('an election that cannot be won fails with the reason', async (context) => 
   await assert.rejects(cluster.elect(), { code: 'not-found', message: /was deleted/ });
   await cluster.stopOne(0);
   await cluster.stopOne(1);
-  await assert.rejects(
-    cluster.elect({ signal: AbortSignal.timeout(200), timeline: { ...cluster.timeline, timelineId: 'e'.repeat(32) } }),
-    { code: 'unavailable', message: /ECONNREFUSED/ },
-  );
+  // The election is cancelled while it connects again. The reason is still the earlier failure.
+  const cancelled = new AbortController();
+  let sockets = 0;
+  const cancelLater = () => {
+    if (++sockets === 6) queueMicrotask(() => cancelled.abort());
+  };
+  subscribe('net.client.socket', cancelLater);
+  context.after(() => unsubscribe('net.client.socket', cancelLater));
+  const timeline = { ...cluster.timeline, timelineId: 'e'.repeat(32) };
+  await assert.rejects(cluster.elect({ signal: cancelled.signal, timeline }), {
+    code: 'unavailable',
+    message: /ECONNREFUSED.*ECONNREFUSED/,
+  });
 });
 
 test('at most one of two concurrent proposers remains the leader', async (context) => {
