@@ -4,7 +4,7 @@
  * that the window's commits have written and removed, so it also knows the tables that existed only in between.
  */
 import { decodeFilenodeMap } from '../../../postgres/catalog/catalog-files.ts';
-import { textDecoderOf } from '../../../postgres/catalog/encodings.ts';
+import { textDecoderOf } from './encodings.ts';
 import type { Lsn } from '../../../postgres/lsn.ts';
 import { FIRST_NORMAL_OID, GLOBAL_TABLESPACE, type RelationKey } from '../../../postgres/relation.ts';
 import { databaseKey, formatKey, KEY_KIND, type Key, prefixRange } from '../../key.ts';
