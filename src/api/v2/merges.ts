@@ -339,6 +339,11 @@ const repairFields = {
   until: described(shortText, 'The end of the time range. The default is now.'),
   tables: described(cherryPick, 'Revert only these rows. The only schema change is that a dropped table returns.'),
   lsn: mergeOptions.properties.lsn,
+  confirm_unreverted: described(
+    flag,
+    'Confirms that no earlier repair script has reverted these rows. ' +
+      'After Strata has written a script for the commits, the rules sum and renumber require this.',
+  ),
   ...{ db_name, prefer, rules, resolve },
 };
 const revertOptions = typed<
@@ -348,6 +353,7 @@ const revertOptions = typed<
       readonly since?: string;
       readonly until?: string;
       readonly tables?: MergeOptions['cherry_pick'];
+      readonly confirm_unreverted?: boolean;
     }
 >(exactObject({ ...repairFields, preview: flag, rows, max_wait_ms, preserve_under_name }));
 export type RevertOptions = Static<typeof revertOptions>;

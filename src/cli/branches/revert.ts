@@ -28,6 +28,7 @@ interface RevertOptions extends BranchOptions, ApplyingOptions {
   readonly where?: string;
   readonly preview: boolean;
   readonly script: boolean;
+  readonly confirmUnreverted?: true;
   readonly ours: boolean;
   readonly theirs: boolean;
   readonly resolve: readonly string[];
@@ -65,6 +66,7 @@ export function revertCommand(context: CliContext): Command {
     .option('--where <condition>', 'revert only rows that match this SQL condition before or after the commits')
     .option('--preview', 'show the changes without applying them', false)
     .option('--script', 'print a repair script instead of changing the branch', false)
+    .option('--confirm-unreverted', 'with --script, confirm that no earlier script has reverted these rows')
     .option('--ours', 'resolve conflicts by keeping the later changes', false)
     .option('--theirs', 'resolve conflicts by restoring the values from before the commits', false)
     .option('--resolve <id=side>', 'resolve one conflict using ours, theirs or a JSON value (repeatable)', collect, [])
@@ -90,7 +92,7 @@ async function revert(context: CliContext, id: string | undefined, options: Reve
   const told = { ...options, from, into: branch.name, verb: 'revert' } as const;
   try {
     if (options.script) {
-      const input = { ...params, body: { revert: asked } };
+      const input = { ...params, body: { revert: { ...asked, confirm_unreverted: options.confirmUnreverted } } };
       const script = api.lines('POST /projects/:project/branches/:branch/repair_script', input);
       for await (const text of script) context.print(text);
       return;

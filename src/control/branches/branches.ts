@@ -45,6 +45,7 @@ import { sequenceOffsetAt, allocateSequenceOffset } from './disjoint-sequences.t
 import { newBranchId } from '../core/ids.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { forgetMerges, forgetUnreachedMerges } from './merge-records.ts';
+import { forgetScripts } from './script-records.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from '../core/pagination.ts';
 import type { BranchRow, EndpointRow, ProjectRow, Metadata } from '../metadata/metadata.ts';
 import { updateProjectVersion } from '../metadata/branch-versions.ts';
@@ -681,6 +682,7 @@ export function purgeProject(metadata: Metadata, projectId: string): void {
   metadata.run(db.deleteFrom('api_keys').where('project_id', '=', projectId));
   metadata.run(db.deleteFrom('projects').where('id', '=', projectId));
   forgetCacheGroups(metadata, projectId);
+  forgetScripts(metadata, projectId);
   forgetUnreachedMerges(metadata);
 }
 

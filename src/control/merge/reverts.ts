@@ -6,16 +6,17 @@
 import type { RevertOptions } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
 import { resolveConflicts } from '../branches/merge-records.ts';
+import { lastScriptFor, noteScript } from '../branches/script-records.ts';
 import { type CommitRange, resolveCommit, resolveTimeRange } from '../commits/resolve-commits.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
-import type { BranchRow } from '../metadata/metadata.ts';
+import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { countConflicts, mergeBranch } from './branch-merge.ts';
 import type { BranchMerge, MergeParts, MergeTerms } from './merge-parts.ts';
 
 export type RevertTerms = RevertOptions & Pick<MergeTerms, 'resolver' | 'mergedBy' | 'writeScript'>;
 
 export async function revertCommits(parts: MergeParts, branch: BranchRow, terms: RevertTerms): Promise<BranchMerge> {
-  const { commit_id: _id, since: _since, until: _until, tables, resolve, ...options } = terms;
+  const { commit_id: _id, since: _since, until: _until, tables, resolve, confirm_unreverted: _, ...options } = terms;
   requireAllowed(parts.context.metadata, branch, options.preview === true ? 'preview_revert' : 'revert');
   const reverted = await findCommits(parts, branch, terms);
   const subject = subjectOf(terms);
@@ -38,6 +39,7 @@ export async function revertCommits(parts: MergeParts, branch: BranchRow, terms:
   const pick = tables?.map((each) => (each.where?.trim().toLowerCase() === 'true' ? { table: each.table } : each));
   if (terms.commit_id !== undefined) options.db_name ??= await databaseOf(parts, branch, reverted);
   const { metadata } = parts.context;
+  options.writeScript &&= recordingScript(metadata, branch, reverted, terms);
   // The end of a time range can move between a preview and the revert.
   const revertName = terms.commit_id === undefined ? `since ${reverted.beforeLsn}` : `commit ${reverted.afterLsn}`;
   const undone = { ...reverted, revertName };
@@ -49,6 +51,30 @@ export async function revertCommits(parts: MergeParts, branch: BranchRow, terms:
     resolveConflicts(metadata, { source: branch, branch }, options.resolver ?? '', Object.fromEntries(used));
   }
   return merge;
+}
+
+/** Returns a `writeScript` that first rejects a script that could repeat an earlier one, and records this one. */
+function recordingScript(metadata: Metadata, branch: BranchRow, range: CommitRange, terms: RevertTerms) {
+  const rule = Object.values(terms.rules ?? {}).find((each) => each === 'sum' || each === 'renumber');
+  let isRecorded = false;
+  return async (piece: string): Promise<void> => {
+    if (!isRecorded) {
+      const earlier = lastScriptFor(metadata, branch.project_id, range);
+      if (rule !== undefined && earlier !== undefined && terms.confirm_unreverted !== true) {
+        throw new StrataError(
+          'conflict',
+          `the rule ${rule} could repeat the changes of the repair script that Strata wrote for branch ` +
+            `${earlier.branchName} at ${earlier.writtenAt}: if no script has reverted these rows, ` +
+            'add --confirm-unreverted (confirm_unreverted)',
+        );
+      }
+      const { beforeLsn, afterLsn } = range;
+      const writtenAt = new Date().toISOString();
+      noteScript(metadata, branch.project_id, { beforeLsn, afterLsn, branchName: branch.name, writtenAt });
+      isRecorded = true;
+    }
+    await terms.writeScript!(piece);
+  };
 }
 
 /** Returns the database of a commit, if the branch has several. */

@@ -34,6 +34,7 @@ export type SettingName =
   | `template-${string}`
   | 'metadata-log'
   | 'rebuilt-logs'
+  | `repair-scripts-${string}`
   | 'replaced-at'
   | 'loaded-backup'
   | 'recovered-generation'

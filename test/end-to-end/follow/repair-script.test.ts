@@ -54,11 +54,18 @@ for (const method of ['logical', 'physical'] as const) {
       await asApp('UPDATE counters SET hits = hits + 1');
       await caughtUp();
       const selection = ['--table', 'counters', '--key', '1', '--rule', 'counters.hits=sum'];
-      const { stdout: script } = await platform.cli(['revert', id, ...scope, ...selection, '--script']);
-      assert.match(script, /^-- Warning: if an earlier script for these commits has run/m);
+      const write = (...flags: string[]) => platform.cli(['revert', id, ...scope, ...selection, '--script', ...flags]);
+      const { stdout: stale } = await write();
+      await asApp('UPDATE counters SET hits = hits + 1');
+      await caughtUp();
+      assert.throws(() => psql(stale), /no longer as expected/);
+      assert.match(await failure(write()), /the rule sum could repeat the changes .* add --confirm-unreverted/s);
+      const { stdout: script } = await write('--confirm-unreverted');
       psql(script);
       assert.throws(() => psql(script), /no longer as expected/);
-      assert.equal(await asApp('SELECT hits FROM counters'), '11');
+      await caughtUp();
+      assert.match(await failure(write()), /the rule sum could repeat the changes/);
+      assert.equal(await asApp('SELECT hits FROM counters'), '12');
       await platform.cli(['unfollow', prod.id, '--yes']);
     },
   );

@@ -17,8 +17,6 @@ const SIDES =
   'and ours is the current state';
 const ONLY_ROWS =
   'only the selected tables are reverted: omit --table to revert cascaded changes and all schema changes too';
-const REPEATS =
-  'Warning: if an earlier script for these commits has run, the rules sum and renumber repeat its changes.';
 /** The words of a revert for those of a merge, whose messages name two branches. Earlier entries take precedence. */
 const WORDING = [
   [
@@ -68,8 +66,7 @@ export function registerReverts({ serve, control }: ApiScope): void {
       if (!hasBegun) {
         access.requireAgain();
         const title = `Reverts ${subjectOf(body.revert)} of branch ${branch.name}. Run it with psql.`;
-        const mayRepeat = Object.values(body.revert.rules ?? {}).some((rule) => rule === 'sum' || rule === 'renumber');
-        text.write(comments(mayRepeat ? [title, REPEATS] : [title]));
+        text.write(comments([title]));
         hasBegun = true;
         begun.resolve(undefined);
       }
