@@ -212,6 +212,22 @@ test("names are read in their database's encoding", async () => {
   assert.deepEqual(changesOf(await history.row('café', 'é', { db_name: 'latin' }), 'clé'), ['delete', 'insert é']);
 });
 
+test('names in an encoding without a decoder are listed as bytes, and a search for one is rejected', async () => {
+  const { uri, run, history } = await branch('taiwan');
+  await run(`CREATE DATABASE tw ENCODING 'EUC_TW' LOCALE 'C' LOCALE_PROVIDER libc TEMPLATE template0`);
+  const client = await platform.connect(uri.replace(/\/stratadb\b/, '/tw'));
+  await client.query(`CREATE TABLE 一 (id int PRIMARY KEY); CREATE TABLE 乙 (id int PRIMARY KEY)`);
+  await client.query('INSERT INTO 一 VALUES (1); INSERT INTO 乙 VALUES (1), (2)');
+  const commit = (await history.list({ limit: 1 }))[0]!;
+  assert.deepEqual(commit.tables.map(({ name }) => name).sort(), ['\\xc4\\xa1', '\\xc4\\xa2']);
+  await assert.rejects(history.list({ table: '一' }), /cannot search for table 一 .* EUC_TW/);
+  await assert.rejects(history.row('乙', '3', { db_name: 'tw' }), /cannot search for table public.乙 .* EUC_TW/);
+  assert.match((await platform.cli(['history', 'show', commit.id, '--branch', 'taiwan'])).stdout, /一.*乙|乙.*一/s);
+  await platform.cli(['revert', commit.id, '--branch', 'taiwan']);
+  const { rows } = await client.query('TABLE 一 UNION ALL TABLE 乙').finally(() => client.end());
+  assert.deepEqual(rows, []);
+});
+
 test('a commit can be shown for one partition, or for a table that it has dropped', async () => {
   const { run, history } = await branch('partitions');
   await run(`CREATE TABLE whole (id int PRIMARY KEY) PARTITION BY LIST (id); CREATE TABLE gone ();

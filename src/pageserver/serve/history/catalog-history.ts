@@ -73,6 +73,8 @@ export class CatalogHistory {
   readonly rewrittenFiles = new Map<number, Lsn>();
   readonly #scan: HistoryScan;
   readonly #window: CommitWindow;
+  /** The number of the database's encoding. It is 0 for the shared catalogs. */
+  readonly encoding: number;
   readonly #decodeName: (bytes: Buffer) => string;
   readonly #versions = new Map<number, Versions>();
   /** The last LSN of the window at which the database exists. */
@@ -101,7 +103,8 @@ export class CatalogHistory {
     return { shared, databases };
   }
 
-  private constructor(scan: HistoryScan, window: CommitWindow, { spc, db }: Key, encoding?: number) {
+  private constructor(scan: HistoryScan, window: CommitWindow, { spc, db }: Key, encoding = 0) {
+    this.encoding = encoding;
     this.#decodeName = textDecoderOf(encoding);
     this.#scan = scan;
     this.#window = window;

@@ -9,8 +9,14 @@ const LABELS: Readonly<Record<number, string>> = {
   ...{ 31: 'cp1254', 32: 'cp1255', 33: 'cp1257', 34: 'koi8-u' },
 };
 
-/** Assumes UTF-8 for SQL_ASCII, EUC_TW and MULE_INTERNAL, which have no decoder. */
+/** The encodings for which Node has no decoder. */
+export const ESCAPED_ENCODINGS: Readonly<Record<number, string>> = { 4: 'EUC_TW', 7: 'MULE_INTERNAL' };
+
+/** Assumes UTF-8 for SQL_ASCII. For `ESCAPED_ENCODINGS`, it writes each byte outside ASCII like `\xc4`. */
 export function textDecoderOf(encoding = 0): (bytes: Buffer) => string {
+  if (encoding in ESCAPED_ENCODINGS) {
+    return (bytes) => bytes.toString('latin1').replaceAll(/\P{ASCII}/gu, (c) => `\\x${c.charCodeAt(0).toString(16)}`);
+  }
   const label = LABELS[encoding];
   if (label === undefined) return (bytes) => bytes.toString();
   const decoder = new TextDecoder(label);

@@ -1,8 +1,10 @@
 /** Describes what the catalogs of a commit window show about users' tables and objects. */
 import { FOLLOW_SCHEMA } from '../../../api/follow/state-table.ts';
 import { SCHEMA_ACTIONS, type SchemaChange, type TableNames } from '../../../api/history/commits.ts';
+import { StrataError } from '../../../base/errors.ts';
 import type { CatalogHistory, ObjectChange } from './catalog-history.ts';
 import { type CatalogRow, PG_ATTRIBUTE, PG_CLASS, PG_INHERITS, PG_LARGEOBJECT, PG_NAMESPACE } from './catalog-rows.ts';
+import { ESCAPED_ENCODINGS } from './encodings.ts';
 
 export interface ObjectSummary extends SchemaChange {
   /** The OID of the relation that is the object, or has it as a part. Otherwise 0. */
@@ -28,6 +30,7 @@ export function tableFiles(catalogs: CatalogHistory, oids?: ReadonlySet<number>)
 
 /** Adds to `oids` the relations that have had one of the names, and all partitions and children of those in `oids`. */
 export function addTablesNamed(catalogs: CatalogHistory, names: TableNames, oids: Set<number>): void {
+  assertComparable(catalogs, names);
   const isNamed = ({ kind, name, schema }: CatalogRow): boolean =>
     kind.endsWith('table') &&
     (names.includes(name) ||
@@ -102,6 +105,21 @@ function summarizeRelation(
   }
   const lostFile = kind === 'table' ? before.file : undefined;
   return { ...summary, relation, lostFile, action: after === undefined ? 'drop' : 'truncate' } as const;
+}
+
+/** Rejects a name that could be one of the database's escaped names, because a search would miss that table. */
+function assertComparable(catalogs: CatalogHistory, names: TableNames): void {
+  const encoding = ESCAPED_ENCODINGS[catalogs.encoding];
+  const name = names.find((each) => /\P{ASCII}/u.test(each));
+  if (encoding === undefined || name === undefined) return;
+  const hasEscapes = (catalog: number): boolean =>
+    [...catalogs.idsOf(catalog)].some((id) => catalogs.versionsOf(catalog, id).some((row) => row.name.includes('\\x')));
+  if (!hasEscapes(PG_CLASS) && !hasEscapes(PG_NAMESPACE)) return;
+  throw new StrataError(
+    'bad-request',
+    `cannot search for table ${name} in a database with the encoding ${encoding}, because the name is not ASCII: ` +
+      'list the commits without --table, or select another database with --database',
+  );
 }
 
 function isHidden(catalogs: CatalogHistory, { schema }: CatalogRow): boolean {
