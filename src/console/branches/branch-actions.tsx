@@ -216,7 +216,10 @@ function DeleteBranch({ project, branch, branches, onClose }: ActionProps) {
     branch.id,
   );
   const below = levels.flat();
-  const [isAgreed, setIsAgreed] = useState(below.length === 0);
+  // A branch that appears while the dialog is open needs a new agreement.
+  const [agreedIds, setAgreedIds] = useState<ReadonlySet<string>>(new Set());
+  const isAgreed = below.every(({ id }) => agreedIds.has(id));
+  const toggle = () => setAgreedIds(new Set(isAgreed ? [] : below.map(({ id }) => id)));
   const remove = async () => {
     const doomed = new Set([branch, ...below].map(({ id }) => id));
     // Fetch the branch list again, and check that every branch can be deleted before deleting any. With a stale list, a
@@ -256,7 +259,7 @@ function DeleteBranch({ project, branch, branches, onClose }: ActionProps) {
       </p>
       {below.length > 0 && (
         <label class="check">
-          <input type="checkbox" checked={isAgreed} onChange={() => setIsAgreed(!isAgreed)} /> Also delete{' '}
+          <input type="checkbox" checked={isAgreed} onChange={toggle} /> Also delete{' '}
           {below.length === 1 ? 'its child branch' : `its ${below.length.toLocaleString()} descendant branches`}:{' '}
           {names.join(', ')}
           {below.length > NAMED && ` and ${(below.length - NAMED).toLocaleString()} more`}

@@ -146,7 +146,9 @@ interface EndpointSettingsProps {
 const PLATFORM_DEFAULT = 0;
 const NEVER = -1;
 
-function EndpointSettings({ endpoint, onClose }: EndpointSettingsProps) {
+function EndpointSettings({ endpoint: latest, onClose }: EndpointSettingsProps) {
+  // Compare with the values that the form began with, so that saving does not undo someone else's change.
+  const [endpoint] = useState(latest);
   const { id, settings, suspend_timeout_seconds: before } = endpoint;
   const [minutes, setMinutes] = useState(before > 0 ? String(before / 60) : '');
   const [isNever, setIsNever] = useState(before === NEVER);
@@ -163,15 +165,17 @@ function EndpointSettings({ endpoint, onClose }: EndpointSettingsProps) {
   const timeoutChange =
     seconds === before ? [] : ['--suspend-timeout', seconds === PLATFORM_DEFAULT ? 'default' : String(seconds)];
   const words = [...changes, ...sizeChange, ...timeoutChange];
+  const kept = Object.entries(latest.settings.pg_settings ?? {}).filter(([name]) => !gone.includes(`${name}=default`));
+  const pgSettings = Object.fromEntries([...kept, ...changed]);
   const save = () =>
     api.request('PATCH /projects/:project/endpoints/:endpoint', {
       project: endpoint.project_id,
       endpoint: id,
       body: {
         endpoint: {
-          suspend_timeout_seconds: seconds,
+          ...(seconds === before ? {} : { suspend_timeout_seconds: seconds }),
           ...(size === sizeBefore ? {} : readSize(size)),
-          ...(changes.length === 0 ? {} : { settings: { ...settings, pg_settings: Object.fromEntries(wanted) } }),
+          ...(changes.length === 0 ? {} : { settings: { ...latest.settings, pg_settings: pgSettings } }),
         },
       },
     });

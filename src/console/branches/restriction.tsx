@@ -5,6 +5,7 @@ import { allows, branchParams } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useAccess, useIsTeam } from '../access.ts';
 import { api, useApi } from '../api.ts';
+import { useBranches } from '../parts/branches.ts';
 import { Dialog } from '../parts/dialog.tsx';
 
 /** Offers to restrict a branch or to remove its restriction. Returns a button, and a view for the rest of the page. */
@@ -14,7 +15,9 @@ export function useRestriction(project: Project, branch: Branch) {
   const { canOnBranch } = useAccess();
   const isTeam = useIsTeam();
   const { restricted: isRestricted = false } = branch;
-  const isOffered = canOnBranch('branch.restrict', branch) && (isRestricted || (isTeam && allows(branch, 'protect')));
+  const isMasking = useBranches(project.id).data?.branches.some((each) => each.init_source === 'masked') ?? false;
+  const isUseful = (isTeam || isMasking) && allows(branch, 'protect');
+  const isOffered = canOnBranch('branch.restrict', branch) && (isRestricted || isUseful);
   const isSuggested = useIsShared(isOffered && branch.default && !isRestricted ? branch.project_id : undefined);
   const change = async (restricted: boolean, isStrict: boolean) => {
     if (isStrict) {
@@ -79,11 +82,13 @@ function RestrictionDialog({ project, branch, onConfirm, onClose }: RestrictionD
   const developersBranch = project.restricted_branching === 'developers';
   const [isStrict, setIsStrict] = useState(offersStrict && !developersBranch);
   const verb = isRestricted ? 'Unrestrict' : 'Restrict';
+  const change = ['branches', verb.toLowerCase(), branch.name, ...(isStrict ? ['--strict'] : [])];
+  const preparation = ['projects', 'update', project.name, '--restricted-branching', 'maintainers'];
   return (
     <Dialog
       title={`${verb} ${branch.name}`}
       isDangerous={isRestricted}
-      command={['branches', verb.toLowerCase(), branch.name, ...(isStrict ? ['--strict'] : [])]}
+      {...(isStrict && developersBranch ? { command: preparation, nextCommand: change } : { command: change })}
       onConfirm={() => onConfirm(!isRestricted, isStrict)}
       {...{ verb, onClose }}
     >

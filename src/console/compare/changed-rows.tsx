@@ -12,7 +12,7 @@ import { useWriteLock } from '../parts/write-lock.tsx';
 import { ResultTable } from '../sql/result-table.tsx';
 import { type Base, keyOf } from './comparison.ts';
 import type { Wanted } from './patch-statements.ts';
-import { restoreRows, compareRows, rowsOf } from './row-differences.ts';
+import { restoreRows, compareRows, rowsOf, WAYS } from './row-differences.ts';
 
 interface ChangedRowsProps {
   readonly project: Project;
@@ -30,7 +30,7 @@ export function ChangedRows({ project, branch, base, database, role }: ChangedRo
   const lock = useWriteLock(branch);
   const { data, error, isFetching, refetch } = useQuery({
     queryKey: ['compare rows', branch.id, keyOf(base), database],
-    queryFn: ({ signal }) => compareRows(project.id, branch, base, database, signal),
+    queryFn: ({ signal }) => compareRows(project.id, branch, base, database, { signal }),
     enabled: isWanted,
     gcTime: 0,
   });
@@ -120,12 +120,7 @@ interface BringBackProps {
 }
 
 function BringBack({ branch, base, table, onConfirm, onClose }: BringBackProps) {
-  const [wanted, setWanted] = useState<Wanted>({ INSERT: true, UPDATE: false, DELETE: false });
-  const ways = [
-    ['INSERT', table.deleted_rows, 'Insert missing rows'],
-    ['UPDATE', table.updated_rows, 'Revert changed rows'],
-    ['DELETE', table.inserted_rows, 'Delete added rows'],
-  ] as const;
+  const [wanted, setWanted] = useState<Wanted>({ INSERT: table.deleted_rows > 0, UPDATE: false, DELETE: false });
   const at = base.kind === 'moment' ? ['--to', new Date(base.momentMs).toISOString()] : [];
   const source = base.kind === 'branch' ? base.branch : branch;
   const restrictedRows = useRestrictedRows(source, branch);
@@ -141,16 +136,16 @@ function BringBack({ branch, base, table, onConfirm, onClose }: BringBackProps) 
         The changes are applied to {branch.name} in one transaction.
         {restrictedRows.view === null && ' Connections stay open.'}
       </p>
-      {ways.map(([way, count, text]) => (
+      {WAYS.map(([way, field, text]) => (
         <p key={way}>
           <label class="check">
             <input
               type="checkbox"
-              checked={wanted[way] && count > 0}
-              disabled={count === 0}
+              checked={wanted[way]}
+              disabled={table[field] === 0}
               onChange={() => setWanted({ ...wanted, [way]: !wanted[way] })}
             />{' '}
-            {text}: {count.toLocaleString()}
+            {text}: {table[field].toLocaleString()}
           </label>
         </p>
       ))}

@@ -1,6 +1,7 @@
 /** Compares the rows of two branches, and restores rows from one to the other. */
 import type { Branch } from '../../api/v2/branches.ts';
 import type { NamedCells, TableDifference } from '../../api/v2/diffs.ts';
+import { formatCount } from '../../base/format.ts';
 import { api } from '../api.ts';
 import { runSql, type SqlResult } from '../sql/run-sql.ts';
 import type { Base } from './comparison.ts';
@@ -9,15 +10,23 @@ import { changesRows, chooseStatements, type Wanted } from './patch-statements.t
 const SHOWN_ROWS = 100;
 const TEXT_OID = 25;
 
+/** The kinds of change that restore rows, with the count of each in a comparison. */
+export const WAYS = [
+  ['INSERT', 'deleted_rows', 'Insert missing rows'],
+  ['UPDATE', 'updated_rows', 'Revert changed rows'],
+  ['DELETE', 'inserted_rows', 'Delete added rows'],
+] as const;
+
 export async function compareRows(
   projectId: string,
   branch: Branch,
   base: Base,
   database: string,
-  signal: AbortSignal,
+  { signal, table }: { readonly signal?: AbortSignal; readonly table?: string },
 ): Promise<readonly TableDifference[]> {
   const query = {
     db_name: database,
+    table,
     rows: SHOWN_ROWS,
     base_branch_id: base.kind === 'branch' ? base.branch.id : branch.id,
     ...(base.kind === 'moment' ? { base_timestamp: new Date(base.momentMs).toISOString() } : {}),
@@ -47,21 +56,21 @@ export function rowsOf({ rows }: TableDifference, branchName: string, baseName: 
 
 /**
  * Restores a table's rows from the compared branch or past state, in one transaction. Nothing is applied if the same
- * rows were changed concurrently.
+ * rows were changed concurrently, or if more rows differ than the user has confirmed.
  */
 export async function restoreRows(
   projectId: string,
   branch: Branch,
   base: Base,
   database: string,
-  { schema_name: schema, name }: TableDifference,
+  confirmed: TableDifference,
   wanted: Wanted,
   { role, open }: { readonly role: string; readonly open?: boolean },
 ): Promise<void> {
   const timestamp = base.kind === 'moment' ? new Date(base.momentMs).toISOString() : undefined;
   const query = {
     db_name: database,
-    table: `${schema}.${name}`,
+    table: `${confirmed.schema_name}.${confirmed.name}`,
     format: 'sql' as const,
     base_branch_id: branch.id,
     timestamp,
@@ -74,6 +83,15 @@ export async function restoreRows(
   });
   const statements = chooseStatements(await answer.text(), wanted);
   if (!statements.some(changesRows)) return;
+  // The patch is for the current rows, which can be newer than the comparison that the user saw.
+  const [current = confirmed] = await compareRows(projectId, branch, base, database, { table: query.table });
+  for (const [way, field, text] of WAYS) {
+    if (!wanted[way] || current[field] <= confirmed[field]) continue;
+    throw new Error(
+      `Nothing was restored: “${text}” would now change ${formatCount(current[field], 'row')} instead of ` +
+        `${confirmed[field].toLocaleString()}. Compare the rows again.`,
+    );
+  }
   await api.request('POST /projects/:project/branches/:branch/row_transfers', {
     project: projectId,
     branch: branch.id,

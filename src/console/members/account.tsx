@@ -2,6 +2,7 @@
 import { useAccess } from '../access.ts';
 import { api, useApi } from '../api.ts';
 import { forgetKey } from '../session.ts';
+import { forgetQueries } from '../sql/query-storage.ts';
 
 export function Account() {
   const { principal } = useAccess();
@@ -11,6 +12,7 @@ export function Account() {
     // Forget the key even if the platform is unreachable, so that the next person at this browser cannot use it.
     await api.request('DELETE /api_keys/:key', { key: String(principal.key_id) }).catch(() => {});
     forgetKey();
+    forgetQueries();
     location.reload();
   };
   return (

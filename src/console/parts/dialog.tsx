@@ -2,6 +2,7 @@
 import type { ComponentChildren } from 'preact';
 import { useEffect, useRef, useState } from 'preact/hooks';
 import { Command } from './command.tsx';
+import { reportLateFailure } from './late-failures.tsx';
 import { Failure } from './notice.tsx';
 
 export interface DialogProps {
@@ -34,6 +35,7 @@ export function Dialog(props: DialogProps) {
       await onConfirm(closing.signal);
       if (!closing.signal.aborted) onClose();
     } catch (thrown) {
+      if (closing.signal.aborted && !isCancellable) reportLateFailure(title, thrown);
       setError(thrown);
       setIsBusy(false);
     }

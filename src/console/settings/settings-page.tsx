@@ -4,7 +4,7 @@ import { useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
 import type { Project } from '../../api/v2/projects.ts';
 import { useAccess, useIsTeam } from '../access.ts';
-import { api, useApi } from '../api.ts';
+import { api, queries, useApi } from '../api.ts';
 import { branchOptions } from '../parts/branch-database.tsx';
 import { useBranches } from '../parts/branches.ts';
 import { Command } from '../parts/command.tsx';
@@ -39,7 +39,7 @@ export function SettingsPage({ project }: { readonly project: Project }) {
 }
 
 function DevelopmentBase({ project }: { readonly project: Project }) {
-  const [wantedId, setWantedId] = useState(project.settings.development_base_id ?? '');
+  const [wantedId = project.settings.development_base_id ?? '', setWantedId] = useState<string>();
   const branches = useBranches(project.id).data?.branches;
   if (branches === undefined) return null;
   const open = branches.filter((each) => each.restricted !== true);
@@ -63,8 +63,9 @@ function DevelopmentBase({ project }: { readonly project: Project }) {
 }
 
 function RestrictedBranching({ project }: { readonly project: Project }) {
-  const [who, setWho] = useState(project.restricted_branching ?? 'maintainers');
-  const [wantsStrict, setWantsStrict] = useState(project.strict_restriction === true);
+  // A field follows the project until it is edited, so that saving does not undo someone else's change.
+  const [who = project.restricted_branching ?? 'maintainers', setWho] = useState<Project['restricted_branching']>();
+  const [wantsStrict = project.strict_restriction === true, setWantsStrict] = useState<boolean>();
   const isStrict = wantsStrict && who === 'maintainers';
   const save = async () => {
     const body = { project: { restricted_branching: who, strict_restriction: isStrict } };
@@ -131,45 +132,51 @@ function Exposure({ project }: { readonly project: Project }) {
 }
 
 function ProjectSettings({ project }: { readonly project: Project }) {
-  const [name, setName] = useState(project.name);
-  const [hours, setHours] = useState(String(project.history_retention_seconds / HOUR_SECONDS));
-  const [addresses, setAddresses] = useState((project.settings.allowed_ips?.ips ?? []).join(', '));
+  // Send only the edited fields, because someone else can change the others while this page is open.
+  const [edits, setEdits] = useState<Partial<Record<'name' | 'hours' | 'addresses', string>>>({});
+  const edit = (field: keyof typeof edits) => (value: string) => setEdits({ ...edits, [field]: value });
+  const {
+    name = project.name,
+    hours = String(project.history_retention_seconds / HOUR_SECONDS),
+    addresses = (project.settings.allowed_ips?.ips ?? []).join(', '),
+  } = edits;
   const ips = addresses.split(/[\s,]+/).filter((each) => each !== '');
-  const ipsChange =
-    ips.join() === (project.settings.allowed_ips?.ips ?? []).join() ? [] : ['--allowed-ips', ips.join() || 'none'];
+  const options = [
+    ...(edits.name === undefined ? [] : ['--name', name]),
+    ...(edits.hours === undefined ? [] : ['--retention', `${hours}h`]),
+    ...(edits.addresses === undefined ? [] : ['--allowed-ips', ips.join() || 'none']),
+  ];
   const save = async () => {
-    await api.request('PATCH /projects/:project', {
-      project: project.id,
-      body: {
-        project: {
-          name,
-          history_retention_seconds: Math.round(Number(hours) * HOUR_SECONDS),
-          settings: { allowed_ips: { ...project.settings.allowed_ips, ips } },
-        },
-      },
-    });
+    const changes = {
+      name: edits.name,
+      ...(edits.hours !== undefined && { history_retention_seconds: Math.round(Number(hours) * HOUR_SECONDS) }),
+      ...(edits.addresses !== undefined && { settings: { allowed_ips: { ...project.settings.allowed_ips, ips } } }),
+    };
+    await api.request('PATCH /projects/:project', { project: project.id, body: { project: changes } });
+    await queries.invalidateQueries({ queryKey: ['api'] });
+    setEdits((latest) => (latest === edits ? {} : latest));
   };
   return (
     <Form title="Project" onSave={save}>
-      <TextField label="Name" value={name} onChange={setName} isRequired />
+      <TextField label="Name" value={name} onChange={edit('name')} isRequired />
       <TextField
         label="Retention period (hours)"
         value={hours}
-        onChange={setHours}
+        onChange={edit('hours')}
         isRequired
         hint="How much history is kept for point-in-time branches, restores and queries: from 6 to 720 hours (30 days)."
       />
       <TextField
         label="Allowed IP addresses"
         value={addresses}
-        onChange={setAddresses}
+        onChange={edit('addresses')}
         placeholder="All addresses"
         hint={
           'For example: 203.0.113.5, 203.0.113.0/24, 203.0.113.5-203.0.113.9. ' +
           'Clients on the Strata host connect from 127.0.0.1.'
         }
       />
-      <Command words={['projects', 'update', project.name, '--name', name, '--retention', `${hours}h`, ...ipsChange]} />
+      <Command words={['projects', 'update', project.name, ...(options.length > 0 ? options : ['--name', name])]} />
     </Form>
   );
 }

@@ -8,6 +8,7 @@ import { followChanges, useApi } from '../api.ts';
 import { Account } from '../members/account.tsx';
 import { usePlace } from '../navigation.ts';
 import { BlockerBanner } from '../parts/blockers.tsx';
+import { LateFailures } from '../parts/late-failures.tsx';
 import { ProjectOfCommands } from '../parts/command.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { Denied, PageGate } from '../parts/page-gate.tsx';
@@ -66,6 +67,7 @@ export function Shell() {
         </p>
       )}
       <BlockerBanner project={project} />
+      <LateFailures />
       <div class="workspace">
         <Sidebar project={project} isOpen={isMenuOpen} onNavigate={enterPage} />
         <main ref={main}>

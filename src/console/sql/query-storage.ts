@@ -32,6 +32,14 @@ function write(name: string, value: unknown, storage = localStorage): void {
   }
 }
 
+/** Removes the drafts and the history of all projects, which can hold passwords and rows. Saved queries stay. */
+export function forgetQueries(): void {
+  for (const storage of [sessionStorage, localStorage]) {
+    const names = Object.keys(storage).filter((name) => /^strata-sql-.*-(drafts?|runs|history)$/.test(name));
+    for (const name of names) storage.removeItem(name);
+  }
+}
+
 export class QueryStorage {
   readonly #name: string;
   readonly #branch: Branch;

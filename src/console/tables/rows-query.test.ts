@@ -22,11 +22,11 @@ test('updateRow matches the row by its key and by the old values of the changed 
   assert.deepEqual(updateRow(table, { id: '1' }, { id: '1', note: null, other: 'o' }, { note: 'new' }), {
     query:
       'UPDATE "public"."my ""orders""" SET "note" = $1 WHERE "id" = $2 ' +
-      'AND "note"::text IS NOT DISTINCT FROM $3::text',
+      `AND format('%L', "note") = format('%L', $3::text)`,
     params: ['new', '1', null],
   });
   assert.equal(
     updateRowText({ schema: 's', name: 't' }, { id: '1' }, { a: null }, { a: "it's $1" }),
-    `UPDATE "s"."t" SET "a" = 'it''s $1' WHERE "id" = '1' AND "a"::text IS NOT DISTINCT FROM NULL::text`,
+    `UPDATE "s"."t" SET "a" = 'it''s $1' WHERE "id" = '1' AND format('%L', "a") = format('%L', NULL::text)`,
   );
 });

@@ -47,7 +47,7 @@ export function selectRows(table: TableName, keys: readonly string[], { filter, 
   };
 }
 
-type Row = Readonly<Record<string, string | null>>;
+export type Row = Readonly<Record<string, string | null>>;
 
 /** Builds an UPDATE that matches no row if one of the edited values was changed concurrently. */
 export function updateRow(table: TableName, key: Row, before: Row, after: Row): Statement {
@@ -64,8 +64,9 @@ function updateOf(table: TableName, key: Row, before: Row, after: Row, place: ty
   const changes = Object.entries(after).map(([column, value]) => `${quoteIdentifier(column)} = ${place(value)}`);
   const conditions = [
     ...Object.entries(key).map(([column, value]) => `${quoteIdentifier(column)} = ${place(value)}`),
+    // The old value is a result of the type's output function, which format() uses too. A cast to text can differ.
     ...Object.keys(after).map(
-      (column) => `${quoteIdentifier(column)}::text IS NOT DISTINCT FROM ${place(before[column] ?? null)}::text`,
+      (column) => `format('%L', ${quoteIdentifier(column)}) = format('%L', ${place(before[column] ?? null)}::text)`,
     ),
   ];
   return `UPDATE ${qualified(table)} SET ${changes.join(', ')} WHERE ${conditions.join(' AND ')}`;

@@ -19,7 +19,7 @@ import { runSql } from '../sql/run-sql.ts';
 import { readDetails, readTables, type TableSummary } from './catalog.ts';
 import { EditRow } from './edit-row.tsx';
 import { InsertRow } from './insert-row.tsx';
-import { type Comparison, COMPARISONS, qualified, type RowsView, selectRows } from './rows-query.ts';
+import { type Comparison, COMPARISONS, qualified, type Row, type RowsView, selectRows } from './rows-query.ts';
 
 const ROWS_AT_FIRST = 100;
 
@@ -39,6 +39,7 @@ export function TablesPage({
     queryKey: ['tables', uri],
     queryFn: ({ signal }) => readTables(uri!, signal),
     enabled: uri !== undefined,
+    staleTime: 0,
   });
   const shown = (data ?? []).filter(({ schema, name }) => `${schema}.${name}`.includes(search));
   const table = data?.find(({ schema, name }) => `${schema}.${name}` === chosen);
@@ -136,7 +137,7 @@ interface TableRowsProps {
 
 function TableRows({ table, branch, database, connectionString, psql, isSharded, isLocked }: TableRowsProps) {
   const [view, setView] = useState<RowsView>({ limit: ROWS_AT_FIRST });
-  const [edited, setEdited] = useState<number>();
+  const [edited, setEdited] = useState<Row>();
   const [followedKey, setFollowedKey] = useState<readonly string[]>();
   const [isInserting, setIsInserting] = useState(false);
   const [insertedCount, setInsertedCount] = useState(0);
@@ -144,6 +145,7 @@ function TableRows({ table, branch, database, connectionString, psql, isSharded,
   const { data: details, error: unknown } = useQuery({
     queryKey: ['table', connectionString, name],
     queryFn: ({ signal }) => readDetails(connectionString, table, signal),
+    staleTime: 0,
   });
   const rows = useQuery({
     queryKey: ['rows', connectionString, name, view],
@@ -163,11 +165,14 @@ function TableRows({ table, branch, database, connectionString, psql, isSharded,
   if (details === undefined) return error === null ? <Loading /> : <Failure error={error} />;
   const columns = details.columns.map((column) => [column.name, column.name] as const);
   const { order } = view;
-  const row = edited === undefined || isLocked ? undefined : rows.data?.rows[edited];
-  const keyOf = (index: number) =>
-    details.key.map((each) => rows.data!.rows[index]![details.columns.findIndex((column) => column.name === each)]!);
+  // The table can have changed since `details` was read, so only the result knows the order of its columns.
+  const rowAt = (index: number): Row =>
+    Object.fromEntries(
+      rows.data!.columns.map((column, place) => [column.name, rows.data!.rows[index]![place] ?? null]),
+    );
+  const keyOf = (index: number) => details.key.map((each) => rowAt(index)[each]!);
   const actions = [
-    ...(isLocked ? [] : [{ symbol: '✎', label: 'Edit row', run: setEdited }]),
+    ...(isLocked ? [] : [{ symbol: '✎', label: 'Edit row', run: (index: number) => setEdited(rowAt(index)) }]),
     ...(allows(branch, 'read_history')
       ? [{ symbol: '↺', label: 'History of row', run: (index: number) => setFollowedKey(keyOf(index)) }]
       : []),
@@ -252,10 +257,10 @@ function TableRows({ table, branch, database, connectionString, psql, isSharded,
           onClose={() => setIsInserting(false)}
         />
       )}
-      {row !== undefined && (
+      {edited !== undefined && !isLocked && (
         <EditRow
           {...{ connectionString, psql, table, details }}
-          row={Object.fromEntries(details.columns.map((column, index) => [column.name, row[index] ?? null]))}
+          row={edited}
           onSaved={() => void rows.refetch()}
           onClose={() => setEdited(undefined)}
         />

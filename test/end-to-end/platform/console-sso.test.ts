@@ -4,7 +4,7 @@ import { after, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
 import type { User } from '../../../src/api/v2/team/users.ts';
 import { noChromium } from '../../clients/programs.ts';
-import { assertReadable, launchBrowser, openPage } from './console-browser.ts';
+import { assertReadable, launchBrowser, openPage, typeSql, visitPage } from './console-browser.ts';
 import { cli, type Deployment, send, startDeployment } from './deployment.ts';
 import { CLIENT, type Fault, TestProvider } from './identity-provider.ts';
 
@@ -96,7 +96,13 @@ describe('single sign-on admits only the configured people, with a valid token',
     await page.getByRole('heading', { name: 'Overview of first' }).waitFor();
     assert.deepEqual(await roles(), ['ada@example.com admin developer']);
     provider.accounts.set('ada', { ...ada, groups: [] });
+    await visitPage(page, 'SQL');
+    await typeSql(page, "SELECT 'a secret'");
+    const stored = () => page.evaluate('JSON.stringify([{ ...localStorage }, { ...sessionStorage }])');
+    await page.waitForFunction("JSON.stringify({ ...localStorage }).includes('a secret')");
     await page.getByRole('button', { name: 'Sign out' }).click();
+    await page.getByRole('button', { name: /with single sign-on/ }).waitFor();
+    assert.doesNotMatch(String(await stored()), /a secret/);
     await page.getByRole('button', { name: /with single sign-on/ }).click();
     await page.getByText('ada@example.com is not in a group').waitFor();
     assert.deepEqual(await roles(), ['ada@example.com']);

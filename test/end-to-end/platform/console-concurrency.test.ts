@@ -1,0 +1,124 @@
+/** Tests that the console does only what the user has seen and confirmed, while another client makes changes. */
+import assert from 'node:assert/strict';
+import { after, before, describe, test } from 'node:test';
+import type { Browser, Page } from 'playwright-core';
+import type { Project } from '../../../src/api/v2/projects.ts';
+import { noChromium } from '../../clients/programs.ts';
+import { TestPlatform } from '../../harness/platform.ts';
+import { branchSelector, launchBrowser, openPage, visitPage } from './console-browser.ts';
+
+describe('the console beside another client', { skip: noChromium }, () => {
+  let platform: TestPlatform;
+  let browser: Browser;
+  let page: Page;
+  const problems: string[] = [];
+  const button = (name: string) => page.getByRole('button', { name, exact: true });
+  const dialog = () => page.getByRole('dialog');
+  const confirm = (name: string) => dialog().getByRole('button', { name, exact: true }).click();
+  const save = async () => {
+    await confirm('Save');
+    await dialog().waitFor({ state: 'detached' });
+  };
+
+  before(async () => {
+    platform = await TestPlatform.start();
+    browser = await launchBrowser();
+    page = await openPage(browser, problems);
+    await page.goto((await platform.cli(['console'])).stdout.trim());
+  });
+  after(async () => {
+    await browser?.close();
+    await platform?.destroy();
+    assert.deepEqual(problems, []);
+  });
+
+  test('the row editor finds its row after a column was dropped', async () => {
+    await visitPage(page, 'Tables');
+    await page.getByText('No tables yet.').waitFor();
+    await visitPage(page, 'Operations');
+    await platform.psql(`CREATE TABLE notes (legacy int, id int PRIMARY KEY, owner int, note text);
+      INSERT INTO notes VALUES (0, 1, 2, NULL), (0, 2, 1, NULL)`);
+    await visitPage(page, 'Tables');
+    await button('notes').click();
+    await page.getByText('2 rows', { exact: true }).waitFor();
+    await platform.psql('ALTER TABLE notes DROP legacy');
+    await page.getByLabel('Sort by').selectOption('id');
+    await page.getByRole('columnheader', { name: 'legacy' }).waitFor({ state: 'detached' });
+    await button('Edit row 1').click();
+    await dialog().getByRole('textbox', { name: /^note/ }).fill('first');
+    await save();
+    assert.equal(await platform.psql('SELECT id FROM notes WHERE note IS NOT NULL'), '1');
+  });
+
+  test('the row editor changes values whose cast to text differs from their output, and keeps CRLF', async () => {
+    await visitPage(page, 'Operations');
+    await platform.psql(String.raw`CREATE TABLE kinds (id int PRIMARY KEY, flag bool, code char(4), host inet, body text);
+      INSERT INTO kinds VALUES (1, true, 'a', '10.0.0.1', E'one\r\ntwo')`);
+    await visitPage(page, 'Tables');
+    await button('kinds').click();
+    await button('Edit row 1').click();
+    for (const [name, value] of Object.entries({ flag: 'f', code: 'b', host: '10.0.0.2' })) {
+      await dialog()
+        .getByRole('textbox', { name: new RegExp(`^${name}`) })
+        .fill(value);
+    }
+    await dialog().getByRole('textbox', { name: /^body/ }).press('ControlOrMeta+Home');
+    await page.keyboard.type('ab');
+    await save();
+    assert.equal(
+      await platform.psql('SELECT flag, code, host, to_json(body) FROM kinds'),
+      'f|b   |10.0.0.2|"abone\\r\\ntwo"',
+    );
+  });
+
+  test('an action that fails in the background is reported', async () => {
+    const other = await platform.connect();
+    await other.query('BEGIN; UPDATE kinds SET flag = true');
+    await page.getByRole('cell', { name: '10.0.0.2' }).waitFor();
+    await button('Edit row 1').click();
+    await dialog().getByRole('textbox', { name: /^flag/ }).fill('yes');
+    await confirm('Save');
+    await confirm('Run in background');
+    await other.query('COMMIT').finally(() => other.end());
+    await page.getByRole('alert').getByText('“Edit row in kinds” failed: Could not save').waitFor();
+    await button('Dismiss').click();
+  });
+
+  test('saving the settings keeps what another client has changed', async () => {
+    await visitPage(page, 'Settings');
+    const form = page.getByRole('form', { name: 'Project' });
+    await form.getByLabel('Name').fill('renamed');
+    await platform.cli(['projects', 'update', 'first', '--retention', '300h', '--allowed-ips', '127.0.0.1']);
+    await form.getByRole('button', { name: 'Save' }).click();
+    await form.getByText('Saved.').waitFor();
+    const [project] = await platform.cliJson<Project[]>(['projects', 'list']);
+    const { name, history_retention_seconds: seconds, settings } = project!;
+    assert.deepEqual([name, seconds, settings.allowed_ips?.ips], ['renamed', 300 * 3600, ['127.0.0.1']]);
+  });
+
+  test('restoring rows stops if more rows differ than the dialog has counted', async () => {
+    await platform.cli(['branches', 'create', 'before']);
+    await platform.psql('INSERT INTO notes (id) VALUES (3)');
+    await visitPage(page, 'Compare');
+    await branchSelector(page).selectOption('main');
+    await page.getByRole('combobox', { name: 'Compare with' }).selectOption('before');
+    await button('Compare rows').click();
+    await page.getByRole('button', { name: 'Restore rows… of notes' }).click();
+    await dialog().getByLabel('Delete added rows: 1').check();
+    await platform.psql('INSERT INTO notes (id) VALUES (4), (5)');
+    await confirm('Restore rows');
+    await dialog().getByText('would now change 3 rows instead of 1').waitFor();
+    await confirm('Cancel');
+    assert.equal(await platform.psql('SELECT count(*) FROM notes'), '5');
+  });
+
+  test('a child that appears while the dialog is open is not deleted without agreement', async () => {
+    await visitPage(page, 'Branches');
+    await button('before').click();
+    await button('Delete…').click();
+    await platform.cli(['branches', 'create', 'late', '--parent', 'before']);
+    await confirm('Delete 2 branches');
+    await dialog().getByText('Select the checkbox').waitFor();
+    assert.equal((await platform.cliJson<unknown[]>(['branches', 'list'])).length, 3);
+  });
+});
