@@ -105,7 +105,10 @@ export function BranchEndpoints({ project, branch, endpoints, isSharded }: Branc
         </Dialog>
       )}
       {chosen?.action === 'settings' && (
-        <EndpointSettings endpoint={chosen.endpoint} onClose={() => setChosen(undefined)} />
+        <EndpointSettings
+          endpoint={endpoints.find(({ id }) => id === chosen.endpoint.id) ?? chosen.endpoint}
+          onClose={() => setChosen(undefined)}
+        />
       )}
       {chosen?.action === 'delete' && (
         <Dialog

@@ -55,8 +55,8 @@ export function rowsOf({ rows }: TableDifference, branchName: string, baseName: 
 }
 
 /**
- * Restores a table's rows from the compared branch or past state, in one transaction. Nothing is applied if the same
- * rows were changed concurrently, or if more rows differ than the user has confirmed.
+ * Restores a table's rows from the compared branch or past state, in one transaction. Nothing is applied if more rows
+ * would be changed or deleted than the user has confirmed.
  */
 export async function restoreRows(
   projectId: string,
@@ -83,10 +83,11 @@ export async function restoreRows(
   });
   const statements = chooseStatements(await answer.text(), wanted);
   if (!statements.some(changesRows)) return;
-  // The patch is for the current rows, which can be newer than the comparison that the user saw.
+  // The patch is for the current rows, which can be newer than the comparison that the user saw. Further inserts
+  // overwrite nothing, and a busy source always has some.
   const [current = confirmed] = await compareRows(projectId, branch, base, database, { table: query.table });
   for (const [way, field, text] of WAYS) {
-    if (!wanted[way] || current[field] <= confirmed[field]) continue;
+    if (way === 'INSERT' || !wanted[way] || current[field] <= confirmed[field]) continue;
     throw new Error(
       `Nothing was restored: “${text}” would now change ${formatCount(current[field], 'row')} instead of ` +
         `${confirmed[field].toLocaleString()}. Compare the rows again.`,

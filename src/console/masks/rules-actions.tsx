@@ -18,6 +18,7 @@ import { Failure } from '../parts/notice.tsx';
 import { rulesDrafts } from '../session.ts';
 import { IntervalChoice, intervalWord } from './refresh-schedule.tsx';
 import { type ReviewedColumn, RULES_FILE, type RulesReview } from './rules-review.ts';
+import { useUnmaskedColumns } from './unmasked-columns.tsx';
 
 const FINDINGS_MAX = 100;
 const DEFAULT_INTERVAL_SECONDS = 3600;
@@ -132,8 +133,18 @@ export function useRulesUse(source: Branch, masked: Branch | undefined, review: 
     masked === undefined
       ? ['branches', 'create', name, '--parent', source.name, '--masked', RULES_FILE, ...every]
       : ['branches', 'refresh', masked.name, '--rules', RULES_FILE, ...(acceptsReplaced ? ['--accept-replaced'] : [])];
+  const unmasked = useUnmaskedColumns();
+  const ask = () => {
+    setAcceptsReplaced(false);
+    unmasked.reset();
+    setIsAsking(!use.isPending);
+  };
+  const confirm = async () => {
+    if (masked !== undefined) await unmasked.check(masked, documentOf(review));
+    use.mutate({ name, seconds, acceptsReplaced });
+  };
   const button = (
-    <button type="button" class="primary" onClick={() => setIsAsking(!use.isPending)}>
+    <button type="button" class="primary" onClick={ask}>
       {verb}…
     </button>
   );
@@ -150,12 +161,7 @@ export function useRulesUse(source: Branch, masked: Branch | undefined, review: 
       )}
       {use.error !== null && <Failure error={use.error} />}
       {isAsking && (
-        <Dialog
-          title={verb}
-          {...{ verb, command }}
-          onConfirm={async () => use.mutate({ name, seconds, acceptsReplaced })}
-          onClose={() => setIsAsking(false)}
-        >
+        <Dialog title={verb} {...{ verb, command }} onConfirm={confirm} onClose={() => setIsAsking(false)}>
           {masked === undefined ? (
             <>
               <p>
@@ -175,6 +181,7 @@ export function useRulesUse(source: Branch, masked: Branch | undefined, review: 
                 />{' '}
                 Columns or tables were renamed or replaced, and I have checked that the rules still fit
               </label>
+              {unmasked.view}
             </>
           )}
           {review.doubtful.length > 0 && (

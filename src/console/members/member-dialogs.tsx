@@ -61,18 +61,20 @@ function RoleDialog(props: Props & { readonly user: User | undefined; readonly i
   const { user, isNew, project, isAdmin } = props;
   const [name, setName] = useState(user?.name ?? '');
   const [role, setRole] = useState<Role>(user?.is_admin ? 'admin' : (user?.projects[project.id] ?? 'developer'));
+  const isDemotion = isAdmin && user?.is_admin === true && role !== 'admin';
   const invite = () =>
     role === 'admin'
       ? api.request('POST /users', { body: { name, is_admin: true } })
       : api.request('POST /projects/:project/members', { project: project.id, body: { name, role } });
   const change = async (): Promise<Outcome> => {
     if (role !== 'admin') {
+      if (user === undefined) await refuseMember(project, name);
       const member = await api.request('PUT /projects/:project/members/:user', {
         project: project.id,
         user: name,
         body: { role },
       });
-      if (!isAdmin || !member.user.is_admin) return { ...member, role, projectId: project.id };
+      if (!isDemotion) return { ...member, role: member.user.is_admin ? 'admin' : role, projectId: project.id };
     }
     return { ...(await api.request('PATCH /users/:user', { user: name, body: { is_admin: role === 'admin' } })), role };
   };
@@ -94,8 +96,16 @@ function RoleDialog(props: Props & { readonly user: User | undefined; readonly i
         onChange={(value) => setRole(value as Role)}
       />
       <p class="quiet">{RIGHTS[role]}</p>
+      {isDemotion && <p class="caution">{name} will no longer be an admin, in any project.</p>}
     </Dialog>
   );
+}
+
+/** The API's request for adding a member would also replace the role of an existing one. */
+async function refuseMember(project: Project, name: string): Promise<void> {
+  const { users } = await api.request('GET /projects/:project/members', { project: project.id });
+  const member = users.find((each) => each.name.toLowerCase() === name.trim().toLowerCase());
+  if (member !== undefined) throw new Error(`${member.name} is already a member. Use “Change role” in the list.`);
 }
 
 function RemoveDialog({ user, project, isAdmin, onDone, onClose }: Props & { readonly user: User }) {

@@ -1,4 +1,5 @@
 /** Shows and edits what a merge request carries: its script, with the state of each statement, and masking rules. */
+import { useState } from 'preact/hooks';
 import { stringify } from 'yaml';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { MergeRequest } from '../../api/v2/merges.ts';
@@ -104,7 +105,11 @@ interface EditAttachmentsProps extends RequestProps {
 export function EditAttachments({ request, source, target, onClose }: EditAttachmentsProps) {
   const fields = useAttachmentFields(source, target, request);
   const path = { project: source.project_id, request: String(request.number) };
+  const [editedKey] = useState(attachmentsKey(request));
   const save = async () => {
+    if (attachmentsKey(request) !== editedKey) {
+      throw new Error('Someone has changed the script or the rules. Copy your edits, and open this dialog again.');
+    }
     const { script = null, masking_rules = null } = fields.read();
     const body = { merge_request: { script, masking_rules } };
     await api.request('PATCH /projects/:project/merge_requests/:request', { ...path, body });

@@ -34,6 +34,7 @@ export function CreateKey({ project, onCreated, onClose }: CreateKeyProps) {
   const base = baseId === undefined ? suggestedBase(project, branches) : branches.find(({ id }) => id === baseId);
   const isSandbox = limit === 'sandbox' && base !== undefined;
   const create = async () => {
+    if (limit === 'sandbox' && !isSandbox) throw new Error('The base branch was deleted. Open this dialog again.');
     const { key } = await api.request('POST /api_keys', {
       body: {
         key_name: name,

@@ -47,6 +47,8 @@ function DevelopmentBase({ project }: { readonly project: Project }) {
   const save = async () => {
     const body = { project: { settings: { development_base_id: base?.id ?? null } } };
     await api.request('PATCH /projects/:project', { project: project.id, body });
+    await queries.invalidateQueries({ queryKey: ['api'] });
+    setWantedId(undefined);
   };
   const option = base === undefined ? ['--no-development-base'] : ['--development-base', base.name];
   return (
@@ -70,6 +72,9 @@ function RestrictedBranching({ project }: { readonly project: Project }) {
   const save = async () => {
     const body = { project: { restricted_branching: who, strict_restriction: isStrict } };
     await api.request('PATCH /projects/:project', { project: project.id, body });
+    await queries.invalidateQueries({ queryKey: ['api'] });
+    setWho(undefined);
+    setWantsStrict(undefined);
   };
   return (
     <Form title="Restricted branches" onSave={save}>

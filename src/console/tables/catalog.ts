@@ -25,7 +25,7 @@ export interface TableDetails {
 const TABLES = `
   SELECT nspname, relname, relkind, nullif(reltuples, -1)::bigint, pg_total_relation_size(pg_class.oid)
     FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
-    WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND nspname !~ '^pg_|^information_schema$|^strata_shards$'
+    WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND nspname !~ '^pg_|^(information_schema|neon_local_pg|strata_shards)$'
     ORDER BY nspname = 'public' DESC, 1, 2 LIMIT 5000`;
 const COLUMNS = `
   SELECT attname, format_type(atttypid, atttypmod), attnotnull, pg_get_expr(adbin, adrelid)

@@ -254,6 +254,23 @@ export function describeWorkflow(tableCount: number, { checksEveryPage = false }
       );
     });
 
+    step('a rule that would show masked values needs an agreement that names the column', async () => {
+      await openColumn('public.users.city');
+      await pick(admin.getByRole('combobox', { name: 'Rule' }), 'keep');
+      await press('Refresh safe…');
+      await press('Refresh safe');
+      await shows('public.users.city: from constant to keep');
+      await assertReadable(admin, 'Rules unmasking');
+      assert.equal(await sql('safe', 'SELECT count(DISTINCT city) FROM users'), '1');
+      if (!checksEveryPage) return press('Cancel');
+      await activate(admin.getByLabel('Developers may see the real values'), 'Space');
+      await press('Refresh safe');
+      await waitUntil(
+        async () => (await sql('safe', 'SELECT min(city) FROM users').catch(String)).endsWith('ville'),
+        'the city is kept',
+      );
+    });
+
     step('a new sandbox key starts from the masked branch, and the followed branch charts its lag', async () => {
       await goTo('Keys', developer);
       await press('New API key', developer);

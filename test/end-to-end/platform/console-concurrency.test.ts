@@ -2,7 +2,9 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
+import type { Endpoint } from '../../../src/api/v2/endpoints.ts';
 import type { Project } from '../../../src/api/v2/projects.ts';
+import type { User } from '../../../src/api/v2/team/users.ts';
 import { noChromium } from '../../clients/programs.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { branchSelector, launchBrowser, openPage, visitPage } from './console-browser.ts';
@@ -13,6 +15,7 @@ describe('the console beside another client', { skip: noChromium }, () => {
   let page: Page;
   const problems: string[] = [];
   const button = (name: string) => page.getByRole('button', { name, exact: true });
+  const editFirstRow = () => page.getByRole('button', { name: 'Edit row 1' }).click();
   const dialog = () => page.getByRole('dialog');
   const confirm = (name: string) => dialog().getByRole('button', { name, exact: true }).click();
   const save = async () => {
@@ -44,7 +47,7 @@ describe('the console beside another client', { skip: noChromium }, () => {
     await platform.psql('ALTER TABLE notes DROP legacy');
     await page.getByLabel('Sort by').selectOption('id');
     await page.getByRole('columnheader', { name: 'legacy' }).waitFor({ state: 'detached' });
-    await button('Edit row 1').click();
+    await editFirstRow();
     await dialog().getByRole('textbox', { name: /^note/ }).fill('first');
     await save();
     assert.equal(await platform.psql('SELECT id FROM notes WHERE note IS NOT NULL'), '1');
@@ -56,7 +59,7 @@ describe('the console beside another client', { skip: noChromium }, () => {
       INSERT INTO kinds VALUES (1, true, 'a', '10.0.0.1', E'one\r\ntwo')`);
     await visitPage(page, 'Tables');
     await button('kinds').click();
-    await button('Edit row 1').click();
+    await editFirstRow();
     for (const [name, value] of Object.entries({ flag: 'f', code: 'b', host: '10.0.0.2' })) {
       await dialog()
         .getByRole('textbox', { name: new RegExp(`^${name}`) })
@@ -75,7 +78,7 @@ describe('the console beside another client', { skip: noChromium }, () => {
     const other = await platform.connect();
     await other.query('BEGIN; UPDATE kinds SET flag = true');
     await page.getByRole('cell', { name: '10.0.0.2' }).waitFor();
-    await button('Edit row 1').click();
+    await editFirstRow();
     await dialog().getByRole('textbox', { name: /^flag/ }).fill('yes');
     await confirm('Save');
     await confirm('Run in background');
@@ -94,6 +97,26 @@ describe('the console beside another client', { skip: noChromium }, () => {
     const [project] = await platform.cliJson<Project[]>(['projects', 'list']);
     const { name, history_retention_seconds: seconds, settings } = project!;
     assert.deepEqual([name, seconds, settings.allowed_ips?.ips], ['renamed', 300 * 3600, ['127.0.0.1']]);
+  });
+
+  test('saving the settings of an endpoint keeps a setting that another client has added', async () => {
+    await visitPage(page, 'Branches');
+    await button('main').click();
+    await page.getByRole('button', { name: /^Settings…/ }).click();
+    await dialog()
+      .getByRole('textbox', { name: /^Postgres settings/ })
+      .fill('work_mem = 8MB');
+    const seen = page.waitForResponse(
+      async (each) => each.url().includes('/endpoints') && (await each.text()).includes('lock_timeout'),
+    );
+    await platform.cli(['endpoints', 'update', 'main', 'lock_timeout=90s']);
+    await seen;
+    await dialog()
+      .getByRole('textbox', { name: /^Postgres settings/ })
+      .fill('work_mem = 9MB');
+    await save();
+    const [endpoint] = await platform.cliJson<Endpoint[]>(['endpoints', 'list']);
+    assert.deepEqual(endpoint!.settings.pg_settings, { work_mem: '9MB', lock_timeout: '90s' });
   });
 
   test('restoring rows stops if more rows differ than the dialog has counted', async () => {
@@ -120,5 +143,27 @@ describe('the console beside another client', { skip: noChromium }, () => {
     await confirm('Delete 2 branches');
     await dialog().getByText('Select the checkbox').waitFor();
     assert.equal((await platform.cliJson<unknown[]>(['branches', 'list'])).length, 3);
+    await confirm('Cancel');
+  });
+
+  test('adding an existing user takes no rights from them', async () => {
+    await platform.cli(['users', 'invite', 'ada', '--role', 'admin']);
+    await platform.cli(['users', 'invite', 'max', '--role', 'maintainer']);
+    await visitPage(page, 'Members');
+    await button('Add existing user').click();
+    await dialog().getByLabel('Name').fill('max');
+    await confirm('Set role');
+    await dialog().getByText('max is already a member').waitFor();
+    await dialog().getByLabel('Name').fill('ada');
+    await confirm('Set role');
+    await dialog().waitFor({ state: 'detached' });
+    const { users } = (await platform.api('GET', '/users')).body as { users: User[] };
+    assert.deepEqual(
+      users.map((user) => [user.name, user.is_admin, ...Object.values(user.projects)]),
+      [
+        ['ada', true, 'developer'],
+        ['max', false, 'maintainer'],
+      ],
+    );
   });
 });
