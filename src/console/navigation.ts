@@ -4,7 +4,9 @@ import { useHashLocation } from 'wouter-preact/use-hash-location';
 import { keepSelection, parsePlace, type Place } from './place.ts';
 
 export function usePlace(): Place {
-  return parsePlace(useLocation()[0]);
+  // The router only triggers the rendering. Its location is decoded already, and would be decoded again.
+  useLocation();
+  return parsePlace(location.hash.slice(1));
 }
 
 export function useConsoleLocation(): [string, typeof navigate] {

@@ -98,7 +98,7 @@ export function ChangedRows({ project, branch, base, database, role }: ChangedRo
       )}
       {brought !== undefined && !lock.isLocked && role !== undefined && (
         <BringBack
-          {...{ branch, base }}
+          {...{ branch, base, database }}
           table={brought}
           onConfirm={async (wanted, opening) => {
             await restoreRows(project.id, branch, base, database, brought, wanted, { role, ...opening });
@@ -114,12 +114,13 @@ export function ChangedRows({ project, branch, base, database, role }: ChangedRo
 interface BringBackProps {
   readonly branch: Branch;
   readonly base: Base;
+  readonly database: string;
   readonly table: TableDifference;
   readonly onConfirm: (wanted: Wanted, opening: { readonly open?: boolean }) => Promise<void>;
   readonly onClose: () => void;
 }
 
-function BringBack({ branch, base, table, onConfirm, onClose }: BringBackProps) {
+function BringBack({ branch, base, database, table, onConfirm, onClose }: BringBackProps) {
   const [wanted, setWanted] = useState<Wanted>({ INSERT: table.deleted_rows > 0, UPDATE: false, DELETE: false });
   const at = base.kind === 'moment' ? ['--to', new Date(base.momentMs).toISOString()] : [];
   const source = base.kind === 'branch' ? base.branch : branch;
@@ -128,7 +129,18 @@ function BringBack({ branch, base, table, onConfirm, onClose }: BringBackProps) 
     <Dialog
       title={`Restore rows of ${nameOf(table)}`}
       verb="Restore rows"
-      command={['branches', 'diff', source.name, branch.name, ...at, '--table', nameOf(table), '--sql']}
+      command={[
+        'branches',
+        'diff',
+        source.name,
+        branch.name,
+        ...at,
+        '--database',
+        database,
+        '--table',
+        nameOf(table),
+        '--sql',
+      ]}
       onConfirm={() => onConfirm(wanted, restrictedRows.fields)}
       onClose={onClose}
     >

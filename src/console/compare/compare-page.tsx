@@ -122,7 +122,11 @@ function Comparison({ project, branch, branches, base, database, role }: Compari
   });
   const pairs = useBranchPairs(project.id);
   const areComparable = pairs.canCompareRows(branch, source);
-  const listsTables = areComparable && [branch, source].every((each) => allows(each, 'list_pages'));
+  // A schema-only branch has new files for all tables, so its pages say nothing about its source.
+  const isSchemaCopy = (copy: Branch, other: Branch) =>
+    copy.init_source === 'schema-only' && other.id !== copy.id && other.parent_id !== copy.id;
+  const sharesPages = areComparable && !isSchemaCopy(branch, source) && !isSchemaCopy(source, branch);
+  const listsTables = sharesPages && [branch, source].every((each) => allows(each, 'list_pages'));
   const tables = useQuery({
     queryKey: ['compare tables', branch.id, keyOf(base)],
     queryFn: ({ signal }) =>

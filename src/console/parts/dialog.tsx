@@ -40,6 +40,10 @@ export function Dialog(props: DialogProps) {
       setIsBusy(false);
     }
   };
+  // The error is below the fields, which can be more than the window has room for.
+  useEffect(() => {
+    if (error !== undefined) ref.current?.scrollTo({ top: ref.current.scrollHeight });
+  }, [error]);
   const dismiss = () => {
     closing.abort();
     onClose();

@@ -1,10 +1,12 @@
 /** The dialogs that create, restore and delete a snapshot. A restore replaces a branch only in a second step. */
 import { useState } from 'preact/hooks';
+import { useLocation } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import type { Snapshot } from '../../api/v2/snapshots.ts';
 import { api, useApi } from '../api.ts';
+import { usePlace } from '../navigation.ts';
 import { Dialog } from '../parts/dialog.tsx';
 import { TextField } from '../parts/field.tsx';
 
@@ -68,9 +70,14 @@ export function RestoreSnapshot(props: Props & { readonly snapshot: Snapshot; re
 
 export function FinalizeRestore(props: Props & { readonly restored: Branch; readonly target: Branch }) {
   const { restored, target, onWarnings, onClose } = props;
-  const replace = async () => {
+  const [, navigate] = useLocation();
+  const isSelected = usePlace().branchId === target.id;
+  const replace = async (closed: AbortSignal) => {
     const route = 'POST /projects/:project/branches/:branch/finalize_restore';
     onWarnings((await api.request(route, { ...branchParams(restored), body: {} })).restriction_warnings ?? []);
+    // The selection is an ID, so it would stay on the backup branch.
+    if (isSelected && !closed.aborted)
+      navigate(`/${target.project_id}/snapshots?branch=${restored.id}`, { replace: true });
   };
   return (
     <Dialog

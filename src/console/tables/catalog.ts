@@ -15,6 +15,9 @@ export interface TableDetails {
     readonly type: string;
     readonly isRequired: boolean;
     readonly default: string | null;
+    readonly hasDefault: boolean;
+    /** True for a generated column, and for an identity column that is GENERATED ALWAYS. */
+    readonly isGenerated: boolean;
   }[];
   /** Index definitions, as CREATE INDEX statements. */
   readonly indexes: readonly string[];
@@ -28,8 +31,10 @@ const TABLES = `
     WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND nspname !~ '^pg_|^(information_schema|neon_local_pg|strata_shards)$'
     ORDER BY nspname = 'public' DESC, 1, 2 LIMIT 5000`;
 const COLUMNS = `
-  SELECT attname, format_type(atttypid, atttypmod), attnotnull, pg_get_expr(adbin, adrelid)
-    FROM pg_attribute LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
+  SELECT attname, format_type(atttypid, atttypmod), attnotnull, pg_get_expr(adbin, adrelid),
+      atthasdef OR attidentity <> '' OR typdefault IS NOT NULL, attgenerated <> '' OR attidentity = 'a'
+    FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
+      LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
     WHERE attrelid = $1::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum`;
 const INDEXES =
   'SELECT pg_get_indexdef(indexrelid) FROM pg_index WHERE indrelid = $1::regclass ORDER BY indisprimary DESC, 1';
@@ -64,11 +69,13 @@ export async function readDetails(
   const queries = [COLUMNS, INDEXES, KEY].map((query) => ({ query, params: [qualified(table)] }));
   const [columns, indexes, key] = await runSql(connectionString, queries, { signal, isReadOnly: true });
   return {
-    columns: columns!.rows.map(([name, type, isRequired, otherwise]) => ({
+    columns: columns!.rows.map(([name, type, isRequired, otherwise, hasDefault, isGenerated]) => ({
       name: name!,
       type: type!,
       isRequired: isRequired === 't',
       default: otherwise!,
+      hasDefault: hasDefault === 't',
+      isGenerated: isGenerated === 't',
     })),
     indexes: indexes!.rows.map(([definition]) => definition!),
     key: key!.rows.map(([name]) => name!),

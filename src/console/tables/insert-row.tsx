@@ -25,7 +25,10 @@ export function InsertRow({ connectionString, psql, table, details, onSaved, onC
     setValues(next);
   };
   const insert = async () => {
-    await runSql(connectionString, [insertRow(table, values)]);
+    const [result] = await runSql(connectionString, [insertRow(table, values)]);
+    if (result!.rowCount === 0) {
+      throw new Error('Postgres reports no inserted row. A trigger or a rule has skipped it, or has put it elsewhere.');
+    }
     onSaved();
   };
   return (
@@ -36,7 +39,9 @@ export function InsertRow({ connectionString, psql, table, details, onSaved, onC
       onConfirm={insert}
       onClose={onClose}
     >
-      {details.columns.map(({ name, type, isRequired }) => {
+      {details.columns.map(({ name, type, isRequired, hasDefault, isGenerated }) => {
+        if (isGenerated) return null;
+        const unset = isRequired && !hasDefault ? 'Required' : 'DEFAULT';
         const value = values.get(name);
         return (
           <div key={name} class="value">
@@ -46,7 +51,7 @@ export function InsertRow({ connectionString, psql, table, details, onSaved, onC
               </span>
               <ValueInput
                 value={value ?? ''}
-                placeholder={value === undefined ? 'DEFAULT' : value === null ? 'NULL' : 'Empty text'}
+                placeholder={value === undefined ? unset : value === null ? 'NULL' : 'Empty text'}
                 onChange={(text) => set(name, text)}
               />
             </label>

@@ -197,7 +197,12 @@ function TableRows({ table, branch, database, connectionString, psql, isSharded,
             <li key={column.name}>
               {column.name} <code>{column.type}</code> {column.isRequired && <span class="tag">not null</span>}
               {details.key.includes(column.name) && <span class="tag">primary key</span>}
-              {column.default !== null && <span class="quiet"> default {column.default}</span>}
+              {column.default !== null && (
+                <span class="quiet">
+                  {' '}
+                  {column.isGenerated ? 'generated as' : 'default'} {column.default}
+                </span>
+              )}
             </li>
           ))}
         </ul>

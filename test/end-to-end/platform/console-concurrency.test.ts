@@ -6,7 +6,7 @@ import type { Endpoint } from '../../../src/api/v2/endpoints.ts';
 import type { Project } from '../../../src/api/v2/projects.ts';
 import type { User } from '../../../src/api/v2/team/users.ts';
 import { noChromium } from '../../clients/programs.ts';
-import { TestPlatform } from '../../harness/platform.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { branchSelector, launchBrowser, openPage, visitPage } from './console-browser.ts';
 
 describe('the console beside another client', { skip: noChromium }, () => {
@@ -72,6 +72,24 @@ describe('the console beside another client', { skip: noChromium }, () => {
       await platform.psql('SELECT flag, code, host, to_json(body) FROM kinds'),
       'f|b   |10.0.0.2|"abone\\r\\ntwo"',
     );
+  });
+
+  test('the dialog for a new row omits generated columns, and shows why Postgres has inserted nothing', async () => {
+    await visitPage(page, 'Operations');
+    await platform.psql(`CREATE TABLE wide (id int GENERATED ALWAYS AS IDENTITY, a int, twice int GENERATED ALWAYS AS (2 * a) STORED,
+        b int, c int, d int, e int, f int, g int, h int, i int, j int, k int, z int NOT NULL);
+      CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+      CREATE TRIGGER skip BEFORE INSERT ON wide FOR EACH ROW EXECUTE FUNCTION skip()`);
+    await visitPage(page, 'Tables');
+    await button('wide').click();
+    await button('Insert row…').click();
+    await dialog().getByPlaceholder('Required').waitFor();
+    assert.equal(await dialog().getByRole('textbox').count(), 12);
+    await dialog().getByRole('textbox').first().press('Enter');
+    const alert = dialog().getByText('Postgres reports no inserted row');
+    await waitUntil(async () => (await alert.boundingBox())!.y < page.viewportSize()!.height, 'the error is in view');
+    await confirm('Cancel');
+    await button('kinds').click();
   });
 
   test('an action that fails in the background is reported', async () => {
@@ -144,6 +162,20 @@ describe('the console beside another client', { skip: noChromium }, () => {
     await dialog().getByText('Select the checkbox').waitFor();
     assert.equal((await platform.cliJson<unknown[]>(['branches', 'list'])).length, 3);
     await confirm('Cancel');
+  });
+
+  test('the selection follows the name of a branch that a snapshot replaces', async () => {
+    await platform.cli(['snapshots', 'create', '--name', 'good', '--branch', 'late']);
+    await platform.cli(['snapshots', 'restore', 'good', '--name', 'restored']);
+    await visitPage(page, 'Snapshots');
+    await branchSelector(page).selectOption('late');
+    await page.getByRole('button', { name: /^Replace late…/ }).click();
+    await confirm('Replace');
+    await dialog().waitFor({ state: 'detached' });
+    await branchSelector(page)
+      .getByRole('option', { name: /^late_old/ })
+      .waitFor({ state: 'attached' });
+    assert.equal(await branchSelector(page).locator('option:checked').textContent(), 'late');
   });
 
   test('adding an existing user takes no rights from them', async () => {
