@@ -2,9 +2,11 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
+import type { Endpoint } from '../../../src/api/v2/endpoints.ts';
 import type { Project } from '../../../src/api/v2/projects.ts';
+import type { User } from '../../../src/api/v2/team/users.ts';
 import { noChromium } from '../../clients/programs.ts';
-import { TestPlatform } from '../../harness/platform.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { branchSelector, launchBrowser, openPage, visitPage } from './console-browser.ts';
 
 describe('the console beside another client', { skip: noChromium }, () => {
@@ -13,6 +15,7 @@ describe('the console beside another client', { skip: noChromium }, () => {
   let page: Page;
   const problems: string[] = [];
   const button = (name: string) => page.getByRole('button', { name, exact: true });
+  const editFirstRow = () => page.getByRole('button', { name: 'Edit row 1' }).click();
   const dialog = () => page.getByRole('dialog');
   const confirm = (name: string) => dialog().getByRole('button', { name, exact: true }).click();
   const save = async () => {
@@ -44,7 +47,7 @@ describe('the console beside another client', { skip: noChromium }, () => {
     await platform.psql('ALTER TABLE notes DROP legacy');
     await page.getByLabel('Sort by').selectOption('id');
     await page.getByRole('columnheader', { name: 'legacy' }).waitFor({ state: 'detached' });
-    await button('Edit row 1').click();
+    await editFirstRow();
     await dialog().getByRole('textbox', { name: /^note/ }).fill('first');
     await save();
     assert.equal(await platform.psql('SELECT id FROM notes WHERE note IS NOT NULL'), '1');
@@ -56,7 +59,7 @@ describe('the console beside another client', { skip: noChromium }, () => {
       INSERT INTO kinds VALUES (1, true, 'a', '10.0.0.1', E'one\r\ntwo')`);
     await visitPage(page, 'Tables');
     await button('kinds').click();
-    await button('Edit row 1').click();
+    await editFirstRow();
     for (const [name, value] of Object.entries({ flag: 'f', code: 'b', host: '10.0.0.2' })) {
       await dialog()
         .getByRole('textbox', { name: new RegExp(`^${name}`) })
@@ -71,11 +74,29 @@ describe('the console beside another client', { skip: noChromium }, () => {
     );
   });
 
+  test('the dialog for a new row omits generated columns, and shows why Postgres has inserted nothing', async () => {
+    await visitPage(page, 'Operations');
+    await platform.psql(`CREATE TABLE wide (id int GENERATED ALWAYS AS IDENTITY, a int, twice int GENERATED ALWAYS AS (2 * a) STORED,
+        b int, c int, d int, e int, f int, g int, h int, i int, j int, k int, z int NOT NULL);
+      CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+      CREATE TRIGGER skip BEFORE INSERT ON wide FOR EACH ROW EXECUTE FUNCTION skip()`);
+    await visitPage(page, 'Tables');
+    await button('wide').click();
+    await button('Insert row…').click();
+    await dialog().getByPlaceholder('Required').waitFor();
+    assert.equal(await dialog().getByRole('textbox').count(), 12);
+    await dialog().getByRole('textbox').first().press('Enter');
+    const alert = dialog().getByText('Postgres reports no inserted row');
+    await waitUntil(async () => (await alert.boundingBox())!.y < page.viewportSize()!.height, 'the error is in view');
+    await confirm('Cancel');
+    await button('kinds').click();
+  });
+
   test('an action that fails in the background is reported', async () => {
     const other = await platform.connect();
     await other.query('BEGIN; UPDATE kinds SET flag = true');
     await page.getByRole('cell', { name: '10.0.0.2' }).waitFor();
-    await button('Edit row 1').click();
+    await editFirstRow();
     await dialog().getByRole('textbox', { name: /^flag/ }).fill('yes');
     await confirm('Save');
     await confirm('Run in background');
@@ -94,6 +115,26 @@ describe('the console beside another client', { skip: noChromium }, () => {
     const [project] = await platform.cliJson<Project[]>(['projects', 'list']);
     const { name, history_retention_seconds: seconds, settings } = project!;
     assert.deepEqual([name, seconds, settings.allowed_ips?.ips], ['renamed', 300 * 3600, ['127.0.0.1']]);
+  });
+
+  test('saving the settings of an endpoint keeps a setting that another client has added', async () => {
+    await visitPage(page, 'Branches');
+    await button('main').click();
+    await page.getByRole('button', { name: /^Settings…/ }).click();
+    await dialog()
+      .getByRole('textbox', { name: /^Postgres settings/ })
+      .fill('work_mem = 8MB');
+    const seen = page.waitForResponse(
+      async (each) => each.url().includes('/endpoints') && (await each.text()).includes('lock_timeout'),
+    );
+    await platform.cli(['endpoints', 'update', 'main', 'lock_timeout=90s']);
+    await seen;
+    await dialog()
+      .getByRole('textbox', { name: /^Postgres settings/ })
+      .fill('work_mem = 9MB');
+    await save();
+    const [endpoint] = await platform.cliJson<Endpoint[]>(['endpoints', 'list']);
+    assert.deepEqual(endpoint!.settings.pg_settings, { work_mem: '9MB', lock_timeout: '90s' });
   });
 
   test('restoring rows stops if more rows differ than the dialog has counted', async () => {
@@ -120,5 +161,41 @@ describe('the console beside another client', { skip: noChromium }, () => {
     await confirm('Delete 2 branches');
     await dialog().getByText('Select the checkbox').waitFor();
     assert.equal((await platform.cliJson<unknown[]>(['branches', 'list'])).length, 3);
+    await confirm('Cancel');
+  });
+
+  test('the selection follows the name of a branch that a snapshot replaces', async () => {
+    await platform.cli(['snapshots', 'create', '--name', 'good', '--branch', 'late']);
+    await platform.cli(['snapshots', 'restore', 'good', '--name', 'restored']);
+    await visitPage(page, 'Snapshots');
+    await branchSelector(page).selectOption('late');
+    await page.getByRole('button', { name: /^Replace late…/ }).click();
+    await confirm('Replace');
+    await dialog().waitFor({ state: 'detached' });
+    await branchSelector(page)
+      .getByRole('option', { name: /^late_old/ })
+      .waitFor({ state: 'attached' });
+    assert.equal(await branchSelector(page).locator('option:checked').textContent(), 'late');
+  });
+
+  test('adding an existing user takes no rights from them', async () => {
+    await platform.cli(['users', 'invite', 'ada', '--role', 'admin']);
+    await platform.cli(['users', 'invite', 'max', '--role', 'maintainer']);
+    await visitPage(page, 'Members');
+    await button('Add existing user').click();
+    await dialog().getByLabel('Name').fill('max');
+    await confirm('Set role');
+    await dialog().getByText('max is already a member').waitFor();
+    await dialog().getByLabel('Name').fill('ada');
+    await confirm('Set role');
+    await dialog().waitFor({ state: 'detached' });
+    const { users } = (await platform.api('GET', '/users')).body as { users: User[] };
+    assert.deepEqual(
+      users.map((user) => [user.name, user.is_admin, ...Object.values(user.projects)]),
+      [
+        ['ada', true, 'developer'],
+        ['max', false, 'maintainer'],
+      ],
+    );
   });
 });
