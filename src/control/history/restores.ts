@@ -15,6 +15,7 @@
 import type { Job } from '../../api/jobs/job.ts';
 import type { RestoreOptions } from '../../api/v2/branches.ts';
 import { StrataError } from '../../base/errors.ts';
+import { type BranchOwner, ownerOf } from '../access/access.ts';
 import { renewedExpiry } from '../branches/branch-expiry.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
 import type { PointInHistory } from '../branches/branch-points.ts';
@@ -198,6 +199,11 @@ export function backupName({ metadata, now }: ControlContext, { project_id: proj
   }
 }
 
+/** A sandbox's branch can become production. The sandbox must not get production's history, or have it purged. */
+export function backupOwner(branch: BranchRow): BranchOwner {
+  return branch.owner_key_id !== null && isProductionHome(branch) ? NO_OWNER : ownerOf(branch);
+}
+
 /**
  * Builds the metadata row of the backup branch in which a restore preserves `branch`'s previous data. The caller sets
  * the row's ID and the columns that identify its timeline and branch point.
@@ -206,8 +212,7 @@ function backupRow(context: ControlContext, branch: BranchRow, name: string | un
   const at = context.now();
   return {
     ...branch,
-    // A sandbox's branch can become production. The sandbox must not get production's history, or have it purged.
-    ...(branch.owner_key_id !== null && isProductionHome(branch) && NO_OWNER),
+    ...backupOwner(branch),
     name: name ?? backupName(context, branch),
     is_default: 0,
     protected: 0,

@@ -161,6 +161,19 @@ test('finalizing a snapshot restore keeps the development base, and the owner of
   assert.equal(branches.get(project.id, branch.id).owner_user_id, 'ada');
 });
 
+test('finalizing a snapshot restore moves the copies of the branch, and the restrictions that it caused', async () => {
+  const { world, project, main, id } = await worldWithSnapshot();
+  await using _ = world;
+  const { context, snapshots, branches } = world.control;
+  const { branch: look } = await snapshots.restore(project, id, { name: 'look' });
+  const { branch: child } = await branches.create(project, { name: 'child' }, []);
+  context.metadata.update('branches', main.id, { restricted: 1, protected: 1 });
+  context.metadata.update('branches', child.id, { restricted: 1, restricted_by: main.id });
+  const { branch } = await snapshots.restore(project, id, { finalize_restore: true });
+  assert.equal(branches.get(project.id, look.id).copy_of, branch.id);
+  assert.equal(branches.get(project.id, child.id).restricted_by, branch.id);
+});
+
 test('a request fails if a snapshot restore replaces its branch while the request runs', async () => {
   const { world, project, main, id } = await worldWithSnapshot();
   await using _ = world;

@@ -8,14 +8,18 @@
  *
  * Restoring a snapshot creates a branch from it. *Finalizing* makes that branch replace a target, in one transaction
  * while the computes of both are stopped. The two swap endpoints, and the restored branch gets the target's name,
- * parent, settings, child branches, snapshots and pending restores. The target remains under another name.
+ * parent, owner and settings, and the references to it (`#moveReferences`). The target remains under another name.
  */
 import { JobCancelled } from '../../api/jobs/job.ts';
 import type { ScheduleItem, SnapshotRestoreOptions, SnapshotUpdateOptions } from '../../api/v2/snapshots.ts';
 import { StrataError } from '../../base/errors.ts';
+import { ownerOf } from '../access/access.ts';
 import { originOf } from '../access/exposure.ts';
-import { restrictCopies } from '../access/restriction.ts';
+import { originalsOf, restrictCopies } from '../access/restriction.ts';
+import { decideForSession } from '../access/session-access.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
+import { isProductionHome } from '../core/production.ts';
+import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
 import { IS_IN_LIVE_PROJECT, IS_VISIBLE, heldBy } from '../metadata/conditions.ts';
 import { db, lit } from '../metadata/query.ts';
 import { assertSchedule, lastDueMs } from './backup-schedule.ts';
@@ -24,11 +28,12 @@ import type { PointOptions } from '../branches/branch-points.ts';
 import { insertBranch, startingAt } from '../branches/branch-row.ts';
 import type { BranchChange } from '../branches/branches.ts';
 import { sequenceOffsetAt } from '../branches/disjoint-sequences.ts';
-import { areSeparate, haveSameOwner, isDevBranch } from '../endpoints/isolation.ts';
+import { areSeparate, haveSameOwner } from '../endpoints/isolation.ts';
 import { newBranchId, newSnapshotId } from '../core/ids.ts';
 import { auditAutomaticChange, auditScheduledSnapshot, snapshotDeletion } from '../audit/automatic-changes.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
-import { backupName } from './restores.ts';
+import { moveRequests, rejectMerging } from './replaced-requests.ts';
+import { backupName, backupOwner } from './restores.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import { updateProjectVersion } from '../metadata/branch-versions.ts';
 
@@ -152,6 +157,7 @@ export class Snapshots {
       this.#parts.endpoints.catalogSync.locks.refuseRestored(target);
       this.#parts.branches.shardLocks.rejectBusy(target);
       requireAllowed(metadata, target, 'restore');
+      rejectMerging(metadata, target);
     }
     const id = newBranchId();
     const at = now();
@@ -216,7 +222,9 @@ export class Snapshots {
         const why = restored.restore_status === null ? 'was not restored from a snapshot' : 'is already finalized';
         throw new StrataError('conflict', `branch ${restored.name} ${why}`);
       }
-      return { restored, replaced: this.#parts.branches.ready(project.id, restored.restored_as!) };
+      const replaced = this.#parts.branches.ready(project.id, restored.restored_as!);
+      for (const each of [restored, replaced]) rejectMerging(metadata, each);
+      return { restored, replaced };
     };
     const { restored, replaced } = both();
     requireAllowed(metadata, replaced, 'restore');
@@ -345,10 +353,15 @@ export class Snapshots {
     const snapshot = metadata.get(heldBy('snapshot', restored.restored_from));
     const restricted = Math.max(replaced.restricted, restored.restricted);
     const isSeparate = areSeparate(metadata, restored, replaced);
-    // `strata dev` works only on its user's own branch.
-    const keepsOwner = isDevBranch(replaced) && replaced.owner_key_id === null && restricted === 0;
+    // A sandbox key loses its branch if the snapshot is of a branch that the key cannot read. It also loses the
+    // passwords, unless production uses them.
+    const origin = originalsOf(metadata, restored).at(-1)!;
+    const isHidden = restricted === 0 && decideForSession(metadata, replaced, 'rows.read', origin).outcome === 'hide';
+    const keepsOwner = restricted === 0 && !isHidden;
+    const keepsPasswords = !isHidden || isProductionHome(replaced);
     const ownSnapshot = snapshot?.parent_id === replaced.id ? snapshot : undefined;
     metadata.update('branches', replaced.id, {
+      ...backupOwner(replaced),
       name: oldName,
       is_default: 0,
       protected: 0,
@@ -378,7 +391,7 @@ export class Snapshots {
       }),
       ids_apart: replaced.ids_apart,
       annotation: replaced.annotation,
-      ...(keepsOwner && { owner_user_id: replaced.owner_user_id, owner_name: replaced.owner_name }),
+      ...(keepsOwner && ownerOf(replaced)),
       expires_at: restricted === 1 ? null : replaced.expires_at,
       ttl_seconds: restricted === 1 ? null : replaced.ttl_seconds,
       restore_status: 'finalized',
@@ -407,7 +420,8 @@ export class Snapshots {
         metadata.run(db.deleteFrom(table).where('branch_id', '=', restored.id));
       }
       this.#parts.catalog.copy(replaced.id, restored.id, true);
-      if (isSeparate) this.#parts.catalog.isolate(restored.id, restricted === 1 ? 'passwords' : 'all');
+      if (isSeparate)
+        this.#parts.catalog.isolate(restored.id, restricted === 1 ? 'passwords' : 'all', () => keepsPasswords);
     }
     this.#parts.catalog.markPasswordsPending(restored.id);
     // Record the restore, so that later requests for a past state find the right data. The state at a time between
@@ -429,19 +443,34 @@ export class Snapshots {
   }
 
   /**
-   * Moves the child branches (including deleted ones), masked branches, snapshots and pending restores of `replaced` to
-   * `restored`. They thus stay with the branch name, as they do after an in-place restore. So does the role of the
-   * project's development base.
+   * Moves what refers to `replaced` to `restored`, including deleted child branches. It thus stays with the branch
+   * name, as it does after an in-place restore. Records of the past, such as operations and ended merge requests, keep
+   * the ID of `replaced`.
    */
   #moveReferences(replaced: BranchRow, restored: BranchRow): void {
-    const { metadata } = this.#parts.context;
+    const { metadata, now } = this.#parts.context;
+    moveRequests(metadata, replaced, restored, now());
+    metadata.run(
+      db.updateTable('api_keys').set({ sandbox_branch_id: restored.id }).where('sandbox_branch_id', '=', replaced.id),
+    );
+    // An anonymized branch keeps its masking rules.
+    if (hasMaskedTimeline(this.#row(restored.id))) {
+      for (const table of ['masked_branches', 'masking_rules'] as const) {
+        metadata.run(db.updateTable(table).set({ id: restored.id }).where('id', '=', replaced.id));
+      }
+      metadata.run(
+        db.updateTable('rule_versions').set({ branch_id: restored.id }).where('branch_id', '=', replaced.id),
+      );
+    }
     const settings = JSON.parse(metadata.byId('projects', replaced.project_id)!.settings) as Record<string, unknown>;
     if (settings['development_base_id'] === replaced.id) {
       const moved = { ...settings, development_base_id: restored.id };
       metadata.update('projects', replaced.project_id, { settings: JSON.stringify(moved) });
     }
     const branches = db.updateTable('branches');
-    metadata.run(branches.set({ schema_source_id: restored.id }).where('schema_source_id', '=', replaced.id));
+    for (const column of ['schema_source_id', 'restricted_by', 'copy_of'] as const) {
+      metadata.run(branches.set(column, restored.id).where(column, '=', replaced.id));
+    }
     metadata.run(
       db
         .updateTable('masked_branches')

@@ -57,6 +57,7 @@ export class MergeRequests {
     }
     this.#checkPair({ source, branch }, Boolean(attachments.script));
     return metadata.transaction(() => {
+      for (const each of [source, branch]) this.#parts.branches.refuseReplaced(each);
       const all = this.list(projectId);
       const same = all.find(
         (each) => each.closed_at === null && each.source_branch_id === source.id && each.branch_id === branch.id,

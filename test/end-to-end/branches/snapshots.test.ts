@@ -1,15 +1,69 @@
 /** Tests snapshots on real clusters: a restored snapshot is reached through the branch's existing connection string. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import { TestPlatform } from '../../harness/platform.ts';
+import type { Branch } from '../../../src/api/v2/branches.ts';
+import type { MergeRequest } from '../../../src/api/v2/merges.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 let platform: TestPlatform;
+let projectId: string;
+/** The path of the project in the API. */
+let at: string;
 before(async () => {
   platform = await TestPlatform.start();
+  projectId = (await call<{ projects: [{ id: string }] }>('GET', '/projects')).projects[0].id;
+  at = `/projects/${projectId}`;
 });
 after(async () => {
   await platform.destroy();
 });
+
+async function call<T>(...request: Parameters<TestPlatform['api']>): Promise<T> {
+  const { status, body } = await platform.api(...request);
+  if (status >= 300) throw new Error(`${status} ${(body as { message: string }).message}`);
+  return body as T;
+}
+
+async function find(name: string): Promise<Branch> {
+  return (await call<{ branches: Branch[] }>('GET', `${at}/branches`)).branches.find((each) => each.name === name)!;
+}
+
+async function createBranch(name: string, parent: string, key?: string): Promise<void> {
+  const branch = { name, parent_id: (await find(parent)).id };
+  await call('POST', `${at}/branches`, { branch, endpoints: [{ type: 'read_write' }] }, key);
+}
+
+async function uriOf(name: string, key?: string): Promise<string> {
+  const query = `branch_id=${(await find(name)).id}&database_name=stratadb&role_name=stratadb_owner`;
+  return (await call<{ uri: string }>('GET', `${at}/connection_uri?${query}`, undefined, key)).uri;
+}
+
+const run = async (name: string, sql: string, key?: string) => platform.psql(sql, await uriOf(name, key));
+
+/** Takes a snapshot of `source`, and restores it into a new branch. Returns a function that finalizes the restore. */
+async function prepareRestore(target: string, source = target): Promise<() => Promise<unknown>> {
+  const { snapshot } = await call<{ snapshot: Branch }>('POST', `${at}/branches/${(await find(source)).id}/snapshot`);
+  const body = { name: `${target}-restored`, target_branch_id: (await find(target)).id };
+  const { branch } = await call<{ branch: Branch }>('POST', `${at}/snapshots/${snapshot.id}/restore`, body);
+  return () => call('POST', `${at}/branches/${branch.id}/finalize_restore`, { name: `${target}-old` });
+}
+
+async function sandboxKey(base: string): Promise<string> {
+  const body = { key_name: base, project_id: projectId, sandbox: { branch_id: (await find(base)).id } };
+  return (await call<{ key: string }>('POST', '/api_keys', body)).key;
+}
+
+/** Opens a merge request, and returns its path. */
+async function requestMerge(source: string, target: string, sql?: string): Promise<string> {
+  const ids = { source_branch_id: (await find(source)).id, branch_id: (await find(target)).id };
+  const body = { merge_request: { title: source, ...ids, ...(sql && { script: { sql } }) } };
+  const created = await call<{ merge_request: MergeRequest }>('POST', `${at}/merge_requests`, body);
+  return `${at}/merge_requests/${created.merge_request.number}`;
+}
+
+const show = async (path: string) => (await call<{ merge_request: MergeRequest }>('GET', path)).merge_request;
+const review = async (path: string) => (await call<{ review_id: string }>('POST', `${path}/review`, {})).review_id;
+const approve = (path: string, id: string) => call('POST', `${path}/approve`, { review_id: id });
 
 test('after a crash, a snapshot is restored to a new branch, which then replaces the original', async () => {
   const main = (await platform.cli(['connection-string'])).stdout.trim();
@@ -54,4 +108,123 @@ test('after a snapshot restore, a child branch merges into and resets from the n
   assert.equal(await platform.psql(ids), '1,3,4', 'the merge that the restore discarded is applied again');
   await platform.cli(['branches', 'reset', 'dev']);
   assert.equal(await platform.psql(ids, dev), '1,3,4');
+});
+
+test('finalizing moves the base of a sandbox key', async () => {
+  await createBranch('base', 'main');
+  await run('base', `CREATE TABLE seed AS SELECT 'good' AS v`);
+  const key = await sandboxKey('base');
+  const finalize = await prepareRestore('base');
+  await run('base', `UPDATE seed SET v = 'discarded'`);
+  await finalize();
+  await call('POST', `${at}/branches`, { branch: { name: 'job' }, endpoints: [{ type: 'read_write' }] }, key);
+  assert.equal(await run('job', 'TABLE seed', key), 'good');
+  await assert.rejects(call('GET', `${at}/branches/${(await find('base-old')).id}`, undefined, key), /404/);
+});
+
+test("finalizing keeps a developer's branch hers", async () => {
+  const member = { name: 'ada', role: 'developer' };
+  const { invitation } = await call<{ invitation: { path: string } }>('POST', `${at}/members`, member);
+  const code = /invitation=([\w-]+)/.exec(invitation.path)![1];
+  const accepted = await fetch(`http://127.0.0.1:${platform.httpPort}/console/invitation/accept`, {
+    method: 'POST',
+    headers: { 'content-type': 'application/json' },
+    body: JSON.stringify({ code }),
+  });
+  const { key } = (await accepted.json()) as { key: string };
+  await createBranch('hers', 'main', key);
+  const uri = await uriOf('hers', key);
+  await (
+    await prepareRestore('hers')
+  )();
+  assert.equal(await uriOf('hers', key), uri);
+  assert.equal(await platform.psql('SELECT 1', uri), '1');
+});
+
+test("finalizing keeps a sandbox key's branch, unless the snapshot is of a branch that is hidden from it", async () => {
+  await createBranch('hidden', 'main');
+  const key = await sandboxKey('main');
+  for (const name of ['kept', 'lost', 'promoted']) await createBranch(name, 'main', key);
+  await (
+    await prepareRestore('kept')
+  )();
+  assert.equal(await run('kept', 'SELECT 1', key), '1');
+
+  const uri = await uriOf('lost', key);
+  await (
+    await prepareRestore('lost', 'hidden')
+  )();
+  await assert.rejects(uriOf('lost', key), /404/);
+  await assert.rejects(platform.psql('SELECT 1', uri), /password authentication failed/);
+  assert.equal(await run('lost', 'SELECT 1'), '1');
+
+  const path = `${at}/branches/${(await find('promoted')).id}`;
+  await call('PATCH', path, { branch: { expires_at: null } });
+  await call('PATCH', path, { branch: { protected: true } });
+  await (
+    await prepareRestore('promoted')
+  )();
+  assert.equal((await find('promoted-old')).owner, undefined, "the key does not get production's history");
+});
+
+test('finalizing moves both sides of an open merge request, and voids its reviews', async () => {
+  await createBranch('target', 'main');
+  await createBranch('source', 'target');
+  await run('source', 'CREATE TABLE wanted (id int PRIMARY KEY)');
+  const path = await requestMerge('source', 'target');
+  const finalizers = [await prepareRestore('target'), await prepareRestore('source')];
+  const circular = await requestMerge('target-restored', 'target');
+  await run('source', 'CREATE TABLE unwanted (id int PRIMARY KEY)');
+  for (const finalize of finalizers) {
+    const reviewId = await review(path);
+    await finalize();
+    await assert.rejects(approve(path, reviewId), /review the request again/);
+  }
+  await approve(path, await review(path));
+  const tables = `SELECT string_agg(tablename, ' ') FROM pg_tables WHERE tablename LIKE '%wanted'`;
+  assert.deepEqual([await run('target', tables), await run('target-old', tables)], ['wanted', '']);
+  assert.equal((await show(circular)).status, 'closed');
+});
+
+test('finalizing is rejected during an approval, and a script that has partly run does not continue', async () => {
+  await createBranch('live', 'main');
+  await run('live', 'CREATE TABLE steps (id int PRIMARY KEY)');
+  await createBranch('change', 'live');
+  const statements = ['CREATE INDEX CONCURRENTLY first ON steps (id)', 'ALTER TABLE steps ADD CHECK (id > 0)'];
+  for (const sql of statements) await run('change', sql);
+  const path = await requestMerge('change', 'live', statements.join(';\n'));
+  const finalize = await prepareRestore('live');
+  const reviewId = await review(path);
+  // The open transaction delays the first statement, and its row makes the second one fail.
+  const client = await platform.connect(await uriOf('live'));
+  await client.query('BEGIN; INSERT INTO steps VALUES (0)');
+  const approving = call('POST', `${path}/approve`, { review_id: reviewId, lock_timeout_ms: 60_000 }).catch(String);
+  try {
+    await waitUntil(async () => (await show(path)).status === 'merging', 'the approval begins');
+    await assert.rejects(finalize(), /409 .*merge request \d+ is being merged/);
+    await client.query('COMMIT');
+  } finally {
+    await client.end();
+  }
+  assert.match(String(await approving), /a part of the script has run/);
+  await finalize();
+  await assert.rejects(review(path), /branch live was restored after a part of the script had run/);
+});
+
+test('finalizing keeps the masking rules of an anonymized branch', async () => {
+  await createBranch('people', 'main');
+  await run('people', 'CREATE TABLE people (name text)');
+  const column = { database_name: 'stratadb', schema_name: 'public', table_name: 'people', column_name: 'name' };
+  const rules = { masking_rules: [{ ...column, masking_value: "'Ann'" }] };
+  const branch = { name: 'anonymized', parent_id: (await find('people')).id };
+  const create = { branch, endpoints: [{ type: 'read_write' }] };
+  await call('POST', `${at}/branch_anonymized`, { branch_create: create, ...rules, start_anonymization: true });
+  const path = async () => `${at}/branches/${(await find('anonymized')).id}`;
+  const state = async () => (await call<{ state: string }>('GET', `${await path()}/anonymized_status`)).state;
+  await waitUntil(async () => (await state()) === 'anonymized', 'the copy ends', 90_000);
+  await (
+    await prepareRestore('anonymized')
+  )();
+  assert.deepEqual(await call('GET', `${await path()}/masking_rules`), rules);
+  assert.equal(await state(), 'anonymized');
 });
