@@ -48,9 +48,12 @@ export function interval(maximum: string): (text: string) => number {
   };
 }
 
+/** Rounds to whole seconds, which the API requires. */
 function durationMs(text: string): number | undefined {
-  const match = /^([1-9]\d{0,5})([smhd])$/.exec(text);
-  return match === null ? undefined : Number(match[1]) * UNITS_MS[match[2] as keyof typeof UNITS_MS];
+  const match = /^(\d{1,6}(?:\.\d+)?)([smhd])$/.exec(text);
+  if (match === null) return undefined;
+  const valueMs = Number(match[1]) * UNITS_MS[match[2] as keyof typeof UNITS_MS];
+  return valueMs < UNITS_MS.s ? undefined : Math.round(valueMs / UNITS_MS.s) * UNITS_MS.s;
 }
 
 const UNITS_BYTES = { KB: 1024, MB: 1024 ** 2, GB: 1024 ** 3, TB: 1024 ** 4 } as const;
