@@ -1,10 +1,12 @@
 /** `strata branches create --masked` and `strata branches refresh`. */
 import type { Command } from 'commander';
 import { lookUpBranch } from '../../api/client/lookup.ts';
+import type { RulesFile } from '../../api/client/rules-file.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatFields, quoteForShell } from '../../base/format.ts';
+import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import {
   type CliContext,
   openProject,
@@ -31,6 +33,7 @@ interface RefreshOptions extends ProjectOptions {
   readonly full?: true;
   readonly acceptReplaced?: true;
   readonly rereadReference?: true;
+  readonly yes?: true;
 }
 
 const REFRESH_HELP: CommandHelp = {
@@ -83,13 +86,14 @@ export async function createMasked(
   );
 }
 
-export function refreshCommand(context: CliContext): Command {
+export function refreshCommand(context: CliContext, ask: () => Ask = terminalAsk): Command {
   return projectCommand('refresh', 'bring a masked branch up to date with its source', REFRESH_HELP)
     .argument('<branch>', 'name or ID of the masked branch')
     .option('--rules <file>', 'use these rules from now on; a change other than to "keep" causes a full copy')
     .option('--full', 'copy everything again, instead of applying the changes')
     .option('--accept-replaced', 'confirm that the rules still fit after columns or tables were renamed or replaced')
     .option('--reread-reference', 'read the reference of the rules again, after it got new migrations or seeds')
+    .option('--yes', 'do not ask before the rules remove a mask')
     .action(async (wanted: string, options: RefreshOptions) => {
       const file = options.rules === undefined ? undefined : await readRules(context, options.rules);
       const { api, project } = await openProject(context, options);
@@ -100,6 +104,13 @@ export function refreshCommand(context: CliContext): Command {
         await checkRules(api, { ...branchParams(source), name: source.name }, file, {
           isIgnored: ({ kind }) => kind === 'unknown',
         });
+      }
+      const lost = file === undefined || before === undefined ? [] : await lostMasks(api, branch, file);
+      if (lost.length > 0) {
+        const list = printable(['these rules can show values that are masked now:', ...lost].join('\n  '));
+        const asked = options.yes === true ? undefined : ask();
+        if (asked === undefined && options.output !== 'json') context.printError(`warning: ${list}`);
+        await confirm(`warning: ${list}\nRefresh branch ${branch.name}?`, [branch.name], asked, 'refreshed');
       }
       const body = {
         rules: file?.document,
@@ -124,4 +135,15 @@ export function refreshCommand(context: CliContext): Command {
         ]),
       );
     });
+}
+
+async function lostMasks(api: ProjectScope['api'], branch: Branch, file: RulesFile): Promise<readonly string[]> {
+  const input = { ...branchParams(branch), body: { rules: file.document } };
+  try {
+    return (await api.request('POST /projects/:project/branches/:branch/masks/compare', input)).lost_masks;
+  } catch (error) {
+    // A platform before 0.18.1 has no such route.
+    if (error instanceof CliError && error.code === 'NOT_FOUND') return [];
+    throw error;
+  }
 }

@@ -55,6 +55,12 @@ test('a purge destroys every holder of exposed rows, and nothing from before or 
   for (const name of ['early', 'reset', 'safe']) assert(!(await shop.sql(name, ALL_USERS)).includes(MARKER));
 });
 
+test('a refresh warns of rules that remove a mask', async () => {
+  writeFileSync(shop.rulesPath, SHOP_RULES.replace('profile: null', 'profile: null, ssn: keep'));
+  const { stderr } = await shop.platform.cli(['branches', 'refresh', 'safe', '--rules', shop.rulesPath]);
+  assert.match(stderr, /masked now:\n {2}\w+\.public\.users\.ssn: from hash to keep/);
+});
+
 test('revoking a key names the passwords that it has seen, and rotates them on request', async () => {
   const { id, key } = JSON.parse(await shop.cli('api-keys create deploy -o json')) as { id: number; key: string };
   const urls = [await shop.cli('connection-string main', key), await shop.cli('connection-string safe', key)];

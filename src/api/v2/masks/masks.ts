@@ -218,6 +218,13 @@ export const maskRoutes = {
     ),
     response: record({ masking, run, operations }),
   },
+  'POST /projects/:project/branches/:branch/masks/compare': {
+    action: 'masks.manage',
+    operation: null,
+    summary: 'List what new rules can show that the rules of a masked branch hide. Changes nothing.',
+    body: exactObject({ rules }, ['rules']),
+    response: record({ lost_masks: described(list(text), 'Each column, table or option, with its change') }),
+  },
   'POST /projects/:project/branches/:branch/masks/purge': {
     action: 'masks.manage',
     operation: null,

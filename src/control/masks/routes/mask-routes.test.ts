@@ -386,6 +386,16 @@ test("masking rules of Neon's API are translated, or rejected with an error that
   await api.refused(409, ['read-write endpoint'], 'POST', `${once}/anonymize`);
 });
 
+test('a maintainer, but no developer, can list the masks that new rules would remove', async () => {
+  await using api = new Api();
+  const { safe, maintainer, developer } = await maskedTeam(api);
+  const body = { rules: rulesWith('keep') };
+  await api.refused(403, [], 'POST', `${safe}/masks/compare`, body, developer.headers);
+  assert.deepEqual(await api.ok(200, 'POST', `${safe}/masks/compare`, body, maintainer.headers), {
+    lost_masks: ['stratadb.public.users.email: from email to keep'],
+  });
+});
+
 test('restricting a branch lists its masked copies, and sampling its rows for masking rules is audited', async () => {
   await using api = new Api();
   const { at, main, maintainer, developer } = await maskedTeam(api);

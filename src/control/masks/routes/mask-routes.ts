@@ -9,7 +9,8 @@ import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
 import { requestEntry } from '../../audit/request-audit.ts';
 import { acceptRules } from '../../core/rules-gate.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
-import { checkedRules, maskedTables, previewOf, problemsOf, tryRules } from '../inspection.ts';
+import { checkedRules, maskedTables, NO_RULES, previewOf, problemsOf, tryRules } from '../inspection.ts';
+import { lostMasks } from '../lost-masks.ts';
 import { headOfSource, maskedBranches, sourceOf, type SourceState, storedRules } from '../mask-records.ts';
 import { purgeDerived } from '../purge.ts';
 import { requireReference, rulesForDraft, rulesForTrial, rulesWithReference, withReference } from '../reference.ts';
@@ -144,6 +145,13 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
       throw new StrataError(toStrataError(error).code, `the refresh of branch ${masked.branch.name} ${HIDDEN_ERROR}`);
     });
     return { masking: masking(request), run, operations: show.operations([operationId]) };
+  });
+
+  serve('POST /projects/:project/branches/:branch/masks/compare', ({ params, body, access }) => {
+    const masked = masks.refreshable(params.project, params.branch);
+    access.requireOnBranch('masks.manage', params.project, sourceOf(metadata, masked).id);
+    const stored = storedRules(metadata, masked.branch.id) ?? NO_RULES;
+    return { lost_masks: lostMasks(stored, acceptRules(metadata, body.rules)) };
   });
 
   serve('GET /projects/:project/branches/:branch/masks', async ({ params }) => ({
