@@ -1,6 +1,7 @@
 /** The console's session: an API key in `localStorage`, which only this origin can read. */
 import type { Session, SignInBody, SignInPath, SignInResponse } from '../api/access/sign-in.ts';
 import { SavedDrafts } from './saved-drafts.ts';
+import { forgetQueries } from './query-storage.ts';
 
 const KEY = 'strata-key';
 /** The page to return to after single sign-on, in `sessionStorage`. */
@@ -19,6 +20,7 @@ export function forgetKey(): void {
   localStorage.removeItem(KEY);
   key = undefined;
   rulesDrafts.removeAll();
+  forgetQueries();
 }
 
 export function keepSession(session: Session): void {

@@ -64,7 +64,7 @@ export function ComparePage({ project, branchId, baseText }: ComparePageProps) {
           label="Compare with"
           value={base?.kind === 'branch' ? base.branch.id : ITSELF}
           options={[[ITSELF, 'Earlier point in time'], ...branchOptions(others)]}
-          onChange={(id) => goTo(id === ITSELF ? defaultMomentMs(project, branch) : id)}
+          onChange={(id) => goTo(id === ITSELF ? defaultMomentMs(branch) : id)}
         />
         {base?.kind !== 'branch' && (
           <MomentField
@@ -95,9 +95,11 @@ function baseOf(branches: readonly Branch[], branch: Branch, text: string | unde
 }
 
 /** Returns the time one hour ago, or just after the branch point if the branch is younger. */
-function defaultMomentMs(project: Project, branch: Branch): number {
-  const beganMs = Date.parse(branch.parent_timestamp ?? project.created_at);
-  return Math.max(Date.now() - HOUR_MS, Math.min(beganMs + 1000, Date.now()));
+function defaultMomentMs(branch: Branch): number {
+  const [beganMs, nowMs] = [Date.parse(branch.parent_timestamp ?? branch.created_at), Date.now()];
+  if (beganMs < nowMs - HOUR_MS) return nowMs - HOUR_MS;
+  // The history of a schema-only or masked branch begins when its copy ends. The API does not report that time.
+  return branch.init_source === 'parent-data' ? Math.min(beganMs + 1000, nowMs) : nowMs;
 }
 
 interface ComparisonProps {
@@ -156,7 +158,7 @@ function Comparison({ project, branch, branches, base, database, role }: Compari
         )}
         {base.kind === 'branch' && canOnBranch('rows.read', branch) && pairs.canMerge(branch, source) && (
           <Link href={`/${project.id}/merge/${branch.id}/${base.branch.id}`} class="button">
-            Merge into {base.branch.name}…
+            {canOnBranch('branch.manage', source) ? 'Merge' : 'Request merge'} into {base.branch.name}…
           </Link>
         )}
         {allows(branch, 'restore') && canOnBranch('branch.manage', branch) && canOnBranch('branch.copy', source) && (

@@ -2,7 +2,6 @@
 import { useAccess } from '../access.ts';
 import { api, useApi } from '../api.ts';
 import { forgetKey } from '../session.ts';
-import { forgetQueries } from '../sql/query-storage.ts';
 
 export function Account() {
   const { principal } = useAccess();
@@ -12,7 +11,6 @@ export function Account() {
     // Forget the key even if the platform is unreachable, so that the next person at this browser cannot use it.
     await api.request('DELETE /api_keys/:key', { key: String(principal.key_id) }).catch(() => {});
     forgetKey();
-    forgetQueries();
     location.reload();
   };
   return (

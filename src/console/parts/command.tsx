@@ -25,8 +25,14 @@ export function CopyButton({ text, label = 'Copy' }: CopyButtonProps) {
   );
 }
 
-/** The value of `--project` in the CLI commands that the console displays. Set only if there are several projects. */
-export const ProjectOfCommands = createContext<string | undefined>(undefined);
+export interface ProjectArgument {
+  readonly name: string;
+  /** The name, or the ID if another project has the same name. */
+  readonly word: string;
+}
+
+/** The project of the CLI commands that the console displays. Set only if there are several projects. */
+export const ProjectOfCommands = createContext<ProjectArgument | undefined>(undefined);
 
 /** The CLI commands that accept `--project`. */
 const OF_PROJECT = new Set([
@@ -56,12 +62,17 @@ export function Command({ words, next }: CommandProps) {
   return <ShellCommand text={commands.map((each) => commandLine(each, project)).join(' && ')} />;
 }
 
-function commandLine(words: readonly string[], project: string | undefined): string {
-  const isNamed = project === undefined || !OF_PROJECT.has(words[0] ?? '');
+function commandLine(words: readonly string[], project: ProjectArgument | undefined): string {
+  return ['strata', ...(project === undefined ? words : withProject(words, project))].map(quoteForShell).join(' ');
+}
+
+function withProject(words: readonly string[], { name, word }: ProjectArgument): readonly string[] {
+  const [group = ''] = words;
   // Insert `--project` before `--`, because the later arguments belong to psql.
   const end = words.includes('--') ? words.indexOf('--') : words.length;
-  const all = isNamed ? words : [...words.slice(0, end), '--project', project, ...words.slice(end)];
-  return ['strata', ...all].map(quoteForShell).join(' ');
+  if (OF_PROJECT.has(group)) return words.toSpliced(end, 0, '--project', word);
+  const at = ['projects', 'follow'].includes(group) ? 2 : words.indexOf('--project') + 1;
+  return at > 0 && words[at] === name ? words.with(at, word) : words;
 }
 
 export function ShellCommand({ text }: { readonly text: string }) {

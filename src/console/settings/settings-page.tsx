@@ -3,6 +3,7 @@ import type { ComponentChildren } from 'preact';
 import { useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
 import type { Project } from '../../api/v2/projects.ts';
+import type { BodyOf } from '../../api/v2/routes.ts';
 import { useAccess, useIsTeam } from '../access.ts';
 import { api, queries, useApi } from '../api.ts';
 import { branchOptions } from '../parts/branch-database.tsx';
@@ -45,9 +46,7 @@ function DevelopmentBase({ project }: { readonly project: Project }) {
   const open = branches.filter((each) => each.restricted !== true);
   const base = open.find(({ id }) => id === wantedId);
   const save = async () => {
-    const body = { project: { settings: { development_base_id: base?.id ?? null } } };
-    await api.request('PATCH /projects/:project', { project: project.id, body });
-    await queries.invalidateQueries({ queryKey: ['api'] });
+    await update(project, { settings: { development_base_id: base?.id ?? null } });
     setWantedId(undefined);
   };
   const option = base === undefined ? ['--no-development-base'] : ['--development-base', base.name];
@@ -70,9 +69,7 @@ function RestrictedBranching({ project }: { readonly project: Project }) {
   const [wantsStrict = project.strict_restriction === true, setWantsStrict] = useState<boolean>();
   const isStrict = wantsStrict && who === 'maintainers';
   const save = async () => {
-    const body = { project: { restricted_branching: who, strict_restriction: isStrict } };
-    await api.request('PATCH /projects/:project', { project: project.id, body });
-    await queries.invalidateQueries({ queryKey: ['api'] });
+    await update(project, { restricted_branching: who, strict_restriction: isStrict });
     setWho(undefined);
     setWantsStrict(undefined);
   };
@@ -152,13 +149,11 @@ function ProjectSettings({ project }: { readonly project: Project }) {
     ...(edits.addresses === undefined ? [] : ['--allowed-ips', ips.join() || 'none']),
   ];
   const save = async () => {
-    const changes = {
+    await update(project, {
       name: edits.name,
       ...(edits.hours !== undefined && { history_retention_seconds: Math.round(Number(hours) * HOUR_SECONDS) }),
       ...(edits.addresses !== undefined && { settings: { allowed_ips: { ...project.settings.allowed_ips, ips } } }),
-    };
-    await api.request('PATCH /projects/:project', { project: project.id, body: { project: changes } });
-    await queries.invalidateQueries({ queryKey: ['api'] });
+    });
     setEdits((latest) => (latest === edits ? {} : latest));
   };
   return (
@@ -184,6 +179,12 @@ function ProjectSettings({ project }: { readonly project: Project }) {
       <Command words={['projects', 'update', project.name, ...(options.length > 0 ? options : ['--name', name])]} />
     </Form>
   );
+}
+
+/** Resolves once the page has the changed project, so that a form can drop its edits. */
+async function update(project: Project, changes: BodyOf<'PATCH /projects/:project'>['project']): Promise<void> {
+  await api.request('PATCH /projects/:project', { project: project.id, body: { project: changes } });
+  await queries.invalidateQueries({ queryKey: ['api'] });
 }
 
 interface FormProps {

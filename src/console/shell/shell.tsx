@@ -9,7 +9,7 @@ import { Account } from '../members/account.tsx';
 import { usePlace } from '../navigation.ts';
 import { BlockerBanner } from '../parts/blockers.tsx';
 import { LateFailures } from '../parts/late-failures.tsx';
-import { ProjectOfCommands } from '../parts/command.tsx';
+import { type ProjectArgument, ProjectOfCommands } from '../parts/command.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { Denied, PageGate } from '../parts/page-gate.tsx';
 import { formatPlace } from '../place.ts';
@@ -74,7 +74,7 @@ export function Shell() {
           {error !== null && <Failure error={error} />}
           {!isLoaded && error === null && <Loading />}
           {isLoaded && (
-            <ProjectOfCommands.Provider value={projects.length > 1 ? nameAmong(projects, project) : undefined}>
+            <ProjectOfCommands.Provider value={argumentFor(projects, project)}>
               <Suspense fallback={<Loading />}>
                 <CurrentPage {...{ projects, project }} />
               </Suspense>
@@ -133,7 +133,8 @@ function focusOnce(element: HTMLElement): void {
   element.addEventListener('blur', () => element.removeAttribute('tabindex'), { once: true });
 }
 
-/** Returns the project's name, or its ID if another project has the same name. */
-function nameAmong(projects: readonly Project[], project: Project | undefined): string | undefined {
-  return projects.some(({ id, name }) => name === project?.name && id !== project.id) ? project?.id : project?.name;
+function argumentFor(projects: readonly Project[], project: Project | undefined): ProjectArgument | undefined {
+  if (project === undefined || projects.length < 2) return undefined;
+  const { id, name } = project;
+  return { name, word: projects.some((each) => each.name === name && each.id !== id) ? id : name };
 }

@@ -17,7 +17,7 @@ import { Dialog } from '../parts/dialog.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
 import { Failure, Loading } from '../parts/notice.tsx';
 import { useWriteLock } from '../parts/write-lock.tsx';
-import { QueryStorage } from './query-storage.ts';
+import { QueryStorage } from '../query-storage.ts';
 import { PastBranch } from './past-branch.ts';
 import { Plan, type PlanNode } from './plan.tsx';
 import { READ_ONLY_TRANSACTION, runReadOnly } from './read-only.ts';

@@ -23,6 +23,7 @@ export function EditRow({ connectionString, psql, table, details, row, onSaved, 
   const key = Object.fromEntries(details.key.map((name) => [name, row[name] ?? null]));
   const isChanged = Object.keys(after).length > 0;
   const command = isChanged ? [...psql, updateRowText(table, key, row, after)] : undefined;
+  const editable = details.columns.filter(({ isGenerated }) => !isGenerated);
   const save = async () => {
     if (!isChanged) return;
     const [result] = await runSql(connectionString, [updateRow(table, key, row, after)]);
@@ -36,7 +37,7 @@ export function EditRow({ connectionString, psql, table, details, row, onSaved, 
   };
   return (
     <Dialog title={`Edit row in ${table.name}`} verb="Save" onConfirm={save} {...{ command, onClose }}>
-      {details.columns.map(({ name, type, isRequired }) => (
+      {editable.map(({ name, type, isRequired }) => (
         <div key={name} class="value">
           <label class="field">
             <span>

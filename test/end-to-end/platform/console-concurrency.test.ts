@@ -7,7 +7,7 @@ import type { Project } from '../../../src/api/v2/projects.ts';
 import type { User } from '../../../src/api/v2/team/users.ts';
 import { noChromium } from '../../clients/programs.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
-import { branchSelector, launchBrowser, openPage, visitPage } from './console-browser.ts';
+import { branchSelector, launchBrowser, openPage, typeSql, visitPage } from './console-browser.ts';
 
 describe('the console beside another client', { skip: noChromium }, () => {
   let platform: TestPlatform;
@@ -39,7 +39,8 @@ describe('the console beside another client', { skip: noChromium }, () => {
     await visitPage(page, 'Tables');
     await page.getByText('No tables yet.').waitFor();
     await visitPage(page, 'Operations');
-    await platform.psql(`CREATE TABLE notes (legacy int, id int PRIMARY KEY, owner int, note text);
+    await platform.psql(`CREATE TABLE notes (legacy int, id int PRIMARY KEY, owner int, note text,
+        twice int GENERATED ALWAYS AS (id * 2) STORED);
       INSERT INTO notes VALUES (0, 1, 2, NULL), (0, 2, 1, NULL)`);
     await visitPage(page, 'Tables');
     await button('notes').click();
@@ -49,6 +50,12 @@ describe('the console beside another client', { skip: noChromium }, () => {
     await page.getByRole('columnheader', { name: 'legacy' }).waitFor({ state: 'detached' });
     await editFirstRow();
     await dialog().getByRole('textbox', { name: /^note/ }).fill('first');
+    assert.equal(
+      await dialog()
+        .getByRole('textbox', { name: /^twice/ })
+        .count(),
+      0,
+    );
     await save();
     assert.equal(await platform.psql('SELECT id FROM notes WHERE note IS NOT NULL'), '1');
   });
@@ -197,5 +204,27 @@ describe('the console beside another client', { skip: noChromium }, () => {
         ['max', false, 'maintainer'],
       ],
     );
+  });
+
+  test('a command names its project by ID once another project has the same name', async () => {
+    const { id, name } = (await platform.cliJson<Project[]>(['projects', 'list']))[0]!;
+    await visitPage(page, 'Settings');
+    await page.getByText(`strata quotas list --project ${name}`).waitFor();
+    assert.equal((await platform.api('POST', '/projects', { project: { name } })).status, 201);
+    await page.getByText(`strata quotas list --project ${id}`).waitFor();
+    await page.getByText(`strata projects update ${id} --name ${name}`).waitFor();
+  });
+
+  test('the SQL history ends with a session whose key was revoked', async () => {
+    await visitPage(page, 'SQL');
+    await typeSql(page, "SELECT 'a secret'");
+    await page.waitForFunction("JSON.stringify({ ...localStorage }).includes('a secret')");
+    const key = String(await page.evaluate("localStorage.getItem('strata-key')"));
+    const { principal } = (await platform.api('GET', '/users/me/access', undefined, key)).body as {
+      principal: { key_id: number };
+    };
+    await platform.cli(['api-keys', 'revoke', String(principal.key_id)]);
+    await page.reload();
+    await page.waitForFunction("!JSON.stringify([{ ...localStorage }, { ...sessionStorage }]).includes('a secret')");
   });
 });

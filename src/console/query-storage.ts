@@ -2,7 +2,7 @@
  * Stores the SQL editor's drafts, query history and saved queries in the browser. A draft belongs to one database of
  * one branch, so the editor never opens with text that was written for another.
  */
-import type { Branch } from '../../api/v2/branches.ts';
+import type { Branch } from '../api/v2/branches.ts';
 
 const HISTORY_LENGTH = 100;
 const DRAFTS_MAX = 30;
