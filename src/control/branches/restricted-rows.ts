@@ -257,7 +257,7 @@ export class RestrictedRows {
 
   #whileStopped(home: BranchRow, change: () => void): Promise<void> {
     const ids = [...servingShards(this.#context.metadata, home), home].map(({ id }) => id);
-    return this.#endpoints.lifecycle.changeStopped(ids, () => Promise.resolve(), change);
+    return this.#endpoints.lifecycle.changeStopped(ids, change);
   }
 
   #warn(row: BranchRow, text: string): void {

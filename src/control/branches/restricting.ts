@@ -39,11 +39,7 @@ export async function restrictBranch(
   // Stop the computes of the branches that get new passwords, because a running compute still accepts the old ones. A
   // crash here is safe, because recovery keeps none of these computes running.
   for (const { id, kind } of renewed) {
-    await endpoints.lifecycle.changeStopped(
-      [id],
-      () => Promise.resolve(),
-      () => {},
-    );
+    await endpoints.lifecycle.changeStopped([id], () => {});
     // Remove a point-in-time endpoint's internal branch entirely. It might show a state from before its branch's branch
     // point, which can be part of the restricted history.
     const isPointInTime = kind === 'temporary' && endpoints.records.ofBranch(id)[0]?.type === 'read_only';

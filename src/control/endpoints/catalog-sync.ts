@@ -90,7 +90,7 @@ export class CatalogSync {
     const all = [...branches.flatMap((home) => servingShards(this.#context.metadata, home)), ...branches];
     const branchIds = all.map(({ id }) => id);
     const commit = () => this.#context.metadata.transaction(change);
-    return this.locks.whileRestored(all.toReversed(), () => this.#lifecycle.changeStopped(branchIds, prepare, commit));
+    return this.locks.whileRestored(all.toReversed(), () => this.#lifecycle.changeStopped(branchIds, commit, prepare));
   }
 
   /** Runs `restoreStopped` as the step `switch` of a job. Its transaction is the job's point of no return. */

@@ -277,7 +277,7 @@ export class EndpointLifecycle {
    * `change` before any compute can wake. Clients that arrive meanwhile wait, and then see the changed branch.
    * `prepare` must be idempotent, because it runs again if an endpoint was added meanwhile.
    */
-  changeStopped(branchIds: readonly string[], prepare: () => Promise<void>, change: () => void): Promise<void> {
+  changeStopped(branchIds: readonly string[], change: () => void, prepare?: () => Promise<void>): Promise<void> {
     const stopped = new Set<string>();
     /**
      * The IDs of the endpoints that still have to be suspended. When the list is empty, it is read again from the
@@ -294,7 +294,7 @@ export class EndpointLifecycle {
     const goOn = async (): Promise<void> => {
       let id = next();
       if (id === undefined) {
-        await prepare();
+        await prepare?.();
         id = next();
       }
       if (id === undefined) return change();

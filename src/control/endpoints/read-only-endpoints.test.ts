@@ -84,12 +84,8 @@ test("changeStopped suspends a branch's read replicas before it runs the change"
   const { branch, replica } = await withReplica(world);
   await endpoints.lifecycle.wake(replica.id);
   let running: unknown = 'not asked';
-  await endpoints.lifecycle.changeStopped(
-    [branch.id],
-    () => Promise.resolve(),
-    () => {
-      running = world.computes.running(replica.id);
-    },
-  );
+  await endpoints.lifecycle.changeStopped([branch.id], () => {
+    running = world.computes.running(replica.id);
+  });
   assert.equal(running, undefined);
 });

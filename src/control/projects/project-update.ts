@@ -33,16 +33,12 @@ export async function updateProject(
   if (!isSwitchedOn) return projects.update(projectId, options);
   requireOfAll('replicate');
   const branchIds = branches.all(projectId).map(({ id }) => id);
-  await endpoints.lifecycle.changeStopped(
-    branchIds,
-    () => Promise.resolve(),
-    () => {
-      requireOfAll('replicate');
-      projects.update(projectId, options);
-      // Clear each branch's `catalog_is_seen`. Its next compute start then grants the replication privilege to the
-      // project's owner roles.
-      context.metadata.run(db.updateTable('branches').set({ catalog_is_seen: 0 }).where('project_id', '=', projectId));
-    },
-  );
+  await endpoints.lifecycle.changeStopped(branchIds, () => {
+    requireOfAll('replicate');
+    projects.update(projectId, options);
+    // Clear each branch's `catalog_is_seen`. Its next compute start then grants the replication privilege to the
+    // project's owner roles.
+    context.metadata.run(db.updateTable('branches').set({ catalog_is_seen: 0 }).where('project_id', '=', projectId));
+  });
   return projects.get(projectId);
 }

@@ -101,8 +101,8 @@ async function storeStopped(parts: ShardParts, home: BranchRow, layout: () => La
   await parts.branches.shardLocks.holdingLayout(home.id, () =>
     parts.endpoints.lifecycle.changeStopped(
       [home.id],
-      () => storage.endWrites(home.timeline_id),
       () => metadata.transaction(store),
+      () => storage.endWrites(home.timeline_id),
     ),
   );
   await recordAhead(storage);
