@@ -397,22 +397,16 @@ export class EndpointLifecycle {
       metadata.update('endpoints', row.id, change);
       return operations.begin('suspend_compute', refsOf(row));
     });
-    const done = this.#finishDelete(operationId, row, isStopped);
-    operations.inBackground(`removal of endpoint ${row.id}`, done);
-    return { endpoint: { ...row, ...change }, operationIds: [operationId], done };
-  }
-
-  #finishDelete(operationId: string, { id, type, branch_id: branchId }: EndpointRow, isStopped = false): Promise<void> {
-    const { operations, metadata } = this.#context;
-    const done = operations.run(operationId, () => this.destroyCompute(id), {
+    const done = operations.run(operationId, () => this.destroyCompute(row.id), {
       retry: true,
-      onFinished: () => metadata.run(db.deleteFrom('endpoints').where('id', '=', id)),
+      onFinished: () => metadata.run(db.deleteFrom('endpoints').where('id', '=', row.id)),
     });
     // Make the start of the branch's next primary wait until this endpoint's removal has ended, even in failure. The
     // error is ignored here, because the caller gets it through `done`.
     const ended = done.catch(() => {});
-    if (type === 'read_write' && !isStopped) void this.#removals.run(branchId, () => ended);
-    return done;
+    if (row.type === 'read_write' && !isStopped) void this.#removals.run(row.branch_id, () => ended);
+    operations.inBackground(`removal of endpoint ${row.id}`, done);
+    return { endpoint: { ...row, ...change }, operationIds: [operationId], done };
   }
 
   /** Kills the compute and deletes its files. The caller must delete the endpoint's row. */
