@@ -323,7 +323,7 @@ test('a branch deletion is retried while storage is unavailable', async () => {
   const { operationIds } = world.control.deletedBranches.remove(created.project.id, branch.id);
   await world.control.operations.idle();
   assert(!world.storage.timelines.has(branch.timeline_id));
-  const operation = world.control.operations.get(created.project.id, operationIds[0]!);
+  const operation = world.metadata.byId('operations', operationIds[0]!)!;
   assert.deepEqual([operation.status, operation.failures_count], ['finished', 2]);
 });
 
@@ -365,7 +365,7 @@ test('recovery resumes an interrupted deletion and abandons an interrupted compu
   await world.restart();
   await world.control.operations.idle();
   assert(!world.storage.timelines.has(branch.timeline_id));
-  const operation = world.control.operations.get(created.project.id, start.operationIds[0]!);
+  const operation = world.metadata.byId('operations', start.operationIds[0]!)!;
   assert.equal(operation.status, 'failed');
   assert.match(operation.error!, /platform stopped/);
   for (const endpoint of world.control.endpoints.records.list(created.project.id)) {

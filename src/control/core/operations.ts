@@ -231,13 +231,6 @@ export class Operations implements JobRunner {
     return ids.map((id) => this.#metadata.byId('operations', id)).filter((row) => row !== undefined);
   }
 
-  get(projectId: string, id: string): OperationRow {
-    const row = this.#metadata.byId('operations', id);
-    if (row?.project_id !== projectId)
-      throw new StrataError('not-found', `operation ${id} does not exist in project ${projectId}`);
-    return row;
-  }
-
   /** Returns a page of the project's operations, newest first. */
   list(projectId: string, page: PageRequest): Page<OperationRow> {
     const before = page.cursor === undefined ? Number.MAX_SAFE_INTEGER : decodeSequence(page.cursor);

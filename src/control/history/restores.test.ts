@@ -91,12 +91,12 @@ test('a restore is listed under the restored branch, while it runs and afterward
   const { id } = find()!;
   const listed = () => {
     const names = new Map(branches.all(project.id).map((each) => [each.id, each.name]));
-    return describeBranch(operation(operations.get(project.id, id)), names);
+    return describeBranch(operation(operations.byIds([id])[0]!), names);
   };
   assert.equal(listed(), 'main');
   stored.resolve();
   const { backup } = await restored;
-  assert.deepEqual([listed(), operations.get(project.id, id).branch_id], ['main', backup.id]);
+  assert.deepEqual([listed(), operations.byIds([id])[0]!.branch_id], ['main', backup.id]);
 });
 
 test('after a restore, a past timestamp finds the old data, but an LSN finds the new history', async () => {

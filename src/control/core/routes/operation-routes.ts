@@ -76,9 +76,10 @@ export function registerOperations(api: ApiScope): void {
   });
 
   serve('GET /projects/:project/operations/:operation', ({ params, access }) => {
-    const row = operations.get(projects.get(params.project).id, params.operation);
-    if (isVisible(row, access)) return { operation: shown(row, access) };
-    throw new StrataError('not-found', `operation ${row.id} does not exist in project ${row.project_id}`);
+    const { id: projectId } = projects.get(params.project);
+    const row = metadata.byId('operations', params.operation);
+    if (row?.project_id === projectId && isVisible(row, access)) return { operation: shown(row, access) };
+    throw new StrataError('not-found', `operation ${params.operation} does not exist in project ${projectId}`);
   });
 }
 
