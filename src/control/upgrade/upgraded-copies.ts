@@ -129,22 +129,18 @@ export class UpgradedCopies implements Disposable {
   }
 
   /** Describes a branch that cannot start on its own build. */
-  async inventoryOnNewBuild(point: BranchPoint): Promise<UpgradeInventory> {
-    let inventory: UpgradeInventory | undefined;
-    await this.#onNewBuild(point, async ({ endpointId }) => {
-      inventory = await this.#parts.context.computeAdmin.upgradeInventory(endpointId);
-    });
-    return inventory!;
+  inventoryOnNewBuild(point: BranchPoint): Promise<UpgradeInventory> {
+    return this.#onNewBuild(point, ({ endpointId }) => this.#parts.context.computeAdmin.upgradeInventory(endpointId));
   }
 
   [Symbol.dispose](): void {
     this.#scope[Symbol.dispose]();
   }
 
-  async #onNewBuild(point: BranchPoint, use: (spec: ComputeSpec) => Promise<void>): Promise<void> {
+  async #onNewBuild<T>(point: BranchPoint, use: (spec: ComputeSpec) => Promise<T>): Promise<T> {
     const copy = await this.#parts.branches.createAt(point, this.#scope.reserve());
     const spec = this.#specOf({ ...copy, pg_build: this.#upgrade.toBuild });
-    await this.#withCompute(spec, () => use(spec));
+    return this.#withCompute(spec, () => use(spec));
   }
 
   /** Throws if the data of the running compute needs something that its build lacks. */
@@ -210,13 +206,13 @@ export class UpgradedCopies implements Disposable {
     });
   }
 
-  #withCompute(spec: ComputeSpec, use: () => Promise<void>): Promise<void> {
+  #withCompute<T>(spec: ComputeSpec, use: () => Promise<T>): Promise<T> {
     const { computes } = this.#parts.context;
     const { wakes } = this.#parts.endpoints.lifecycle;
     return wakes.together(async () => {
       try {
         await wakes.withMemory(spec, () => computes.start(spec));
-        await use();
+        return await use();
       } finally {
         await computes.kill(spec.endpointId, true);
       }
