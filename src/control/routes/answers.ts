@@ -1,5 +1,5 @@
 /** Request defaults and parts of responses that the routes of several features share. */
-import type { FastifyRequest } from 'fastify';
+import type { FastifyReply, FastifyRequest } from 'fastify';
 import type { ConnectionDetails } from '../../api/v2/endpoints.ts';
 import type { PageQuery } from '../../api/v2/request-values.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -55,6 +55,13 @@ export function answersOf({ context, catalog }: Control) {
 export function remoteHostOf({ ip, host }: FastifyRequest): string | undefined {
   const url = URL.parse(`http://${host}`);
   return url === null || (isLoopback(ip) && isLocalUrl(url)) ? undefined : url.hostname.replace(/^\[|\]$/g, '');
+}
+
+/** Returns a signal that aborts with `reason` when the client disconnects. */
+export function whileConnected({ raw }: FastifyReply, reason?: StrataError): AbortSignal {
+  const left = new AbortController();
+  raw.once('close', () => left.abort(reason ?? new StrataError('unavailable', 'the client disconnected')));
+  return left.signal;
 }
 
 /** Returns the connection details for each database whose login role has a known password. */

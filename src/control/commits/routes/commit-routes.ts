@@ -1,6 +1,5 @@
 /** The API routes that read the history of a branch. */
-import type { FastifyReply } from 'fastify';
-import { StrataError } from '../../../base/errors.ts';
+import { whileConnected } from '../../routes/answers.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import { bisect } from '../bisect.ts';
 import { countWrites, listCommits, showCommit } from '../list-commits.ts';
@@ -24,10 +23,4 @@ export function registerCommits({ serve, control }: ApiScope): void {
   serve('GET /projects/:project/branches/:branch/bisect', ({ params, query }, reply) =>
     bisect(control, branchOf(params), query, whileConnected(reply)),
   );
-}
-
-function whileConnected({ raw }: FastifyReply): AbortSignal {
-  const left = new AbortController();
-  raw.once('close', () => left.abort(new StrataError('unavailable', 'the client disconnected')));
-  return left.signal;
 }

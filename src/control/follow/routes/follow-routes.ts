@@ -7,7 +7,7 @@ import { DEFAULT_ROLE_NAME } from '../../core/identifiers.ts';
 import { describeFollow } from '../follow-status.ts';
 import { type Credentials, prepareLogins } from '../logins.ts';
 import type { FollowRow } from '../../metadata/metadata.ts';
-import { remoteHostOf } from '../../routes/answers.ts';
+import { remoteHostOf, whileConnected } from '../../routes/answers.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 
 const CUTOVER_TIMEOUT_SECONDS = 300;
@@ -71,11 +71,10 @@ export function registerFollows({ serve, control }: ApiScope): void {
     } = body ?? {};
     // Cancel the cutover if the client disconnects. Otherwise it could complete later, when the source happens to have
     // no writes.
-    const abandoned = new AbortController();
-    reply.raw.once('close', () => abandoned.abort(new StrataError('conflict', 'the cutover was cancelled')));
+    const signal = whileConnected(reply, new StrataError('conflict', 'the cutover was cancelled'));
     const options = { comparesChecksums: checksums, timeoutMs: seconds * 1000 };
     const setPasswords = await prepareLogins(control, params.project, new Map(Object.entries(passwords)));
-    const { left, tableCount, notes } = await follows.cutover(params.project, options, accepted, abandoned.signal);
+    const { left, tableCount, notes } = await follows.cutover(params.project, options, accepted, signal);
     const warnings = [BYPASS_WARNING];
     // The cutover has happened, so a failure from here on must not look like its failure.
     const logins = await setPasswords()

@@ -14,6 +14,7 @@ import { approveRequest, mustConfirm, pairOf, reviewRequest } from '../merge-rev
 import type { MergeRequestRow } from '../request-records.ts';
 import { approveScript, reviewScript } from '../scripts/script-reviews.ts';
 import type { BranchRow, Metadata } from '../../metadata/metadata.ts';
+import { whileConnected } from '../../routes/answers.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import { mergeAnswer, resolverOf } from './merge-answer.ts';
 import { previewRequest, STAND_IN_NOTES } from '../request-previews.ts';
@@ -87,8 +88,7 @@ export function registerMergeRequests(api: ApiScope): void {
   });
   serve('POST /projects/:project/merge_requests/:request/review', async (asked, reply) => {
     const [row, shown, options] = [find(asked), current(asked), asked.body?.merge ?? {}];
-    const left = new AbortController();
-    reply.raw.once('close', () => left.abort(new StrataError('unavailable', 'the client disconnected')));
+    const signal = whileConnected(reply);
     requests.requireOpen(row);
     const resolver = resolverOf(asked.access);
     const onRules = await reviewProposedRules(control, row);
@@ -98,7 +98,7 @@ export function registerMergeRequests(api: ApiScope): void {
         reviewId,
         notes,
         ...result
-      } = await reviewScript(control, row, { ...options, resolver }, left.signal);
+      } = await reviewScript(control, row, { ...options, resolver }, signal);
       const answer = { ...scriptAnswer(control, result), rehearsal, notes: [...notes, ...onRules] };
       const about = { kind: 'unverified', db_name: shown.merge_request.script!.db_name } as const;
       const warnings = result.unverified.map((message) => ({ ...about, message }));
