@@ -22,8 +22,7 @@ import {
   READY_BRANCHES,
   unresponsiveFinding,
 } from './doctor.ts';
-import { labelOf } from './metadata/branch-labels.ts';
-import type { BranchRow, Metadata } from './metadata/metadata.ts';
+import { labelWithProject } from './metadata/branch-labels.ts';
 import { db, lit } from './metadata/query.ts';
 
 const LISTING_LIFETIME_MS = 30_000;
@@ -102,7 +101,7 @@ async function examineStorage(context: ControlContext): Promise<Blocker[]> {
     ];
     const row = found.length === 0 ? undefined : metadata.byId('branches', id);
     if (row?.timeline_id !== timelineId) return [];
-    const named = found.map((finding) => ({ ...finding, about: nameOf(metadata, row) }));
+    const named = found.map((finding) => ({ ...finding, about: labelWithProject(metadata, row) }));
     return withEffect(named, 'its storage has a fault, so connections and queries can fail', id);
   });
   return [...withEffect(ofServices, 'storage is not responding, so connections and queries can wait'), ...ofBranches];
@@ -116,11 +115,7 @@ async function examineBuilds(context: ControlContext): Promise<Blocker[]> {
   const effect = 'its endpoints cannot start, because its Postgres build is missing';
   return lacking
     .filter(({ id }) => metadata.byId('branches', id) !== undefined)
-    .flatMap((row) => withEffect([missingBuildFinding(nameOf(metadata, row), row)], effect, row.id));
-}
-
-function nameOf(metadata: Metadata, row: BranchRow): string {
-  return `branch ${labelOf(metadata, row)} of project ${metadata.byId('projects', row.project_id)!.name}`;
+    .flatMap((row) => withEffect([missingBuildFinding(labelWithProject(metadata, row), row)], effect, row.id));
 }
 
 function withEffect(findings: readonly Finding[], effect: string, branchId?: string): Blocker[] {

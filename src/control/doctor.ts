@@ -26,7 +26,7 @@ import type { ControlContext } from './core/context.ts';
 import { knownBuilds } from './core/pg-builds.ts';
 import { isProductionHome } from './core/production.ts';
 import { examineMasks } from './masks/mask-status.ts';
-import { examineReferenceCopies, uncomparedCopies } from './shards/reference-copies.ts';
+import { examineReferenceCopies } from './shards/reference-copies.ts';
 import { labelOf } from './metadata/branch-labels.ts';
 import { db, lit } from './metadata/query.ts';
 import { type BranchRow, type EndpointRow, type OperationRow, TEMPORARY_ENDPOINT } from './metadata/metadata.ts';
@@ -95,16 +95,6 @@ export async function examine(parts: BranchParts, repair: boolean, access?: Acce
     ...(await examineUploads(storage)),
     ...(await examineReferenceCopies(parts, nameOf)),
   ];
-}
-
-/**
- * Describes the checks that `strata doctor` has to skip at the moment. The only checks that can be skipped are the
- * comparisons of a reference table's copies across shards.
- */
-export function unexamined(parts: BranchParts): string[] {
-  const { metadata } = parts.context;
-  const projectOf = (row: BranchRow): string => metadata.byId('projects', row.project_id)!.name;
-  return uncomparedCopies(parts, (row) => `branch ${labelOf(metadata, row)} ` + `of project ${projectOf(row)}`);
 }
 
 /**

@@ -40,7 +40,7 @@ import { registerClientPackage } from './client-package.ts';
 import { registerConsole } from './console-files.ts';
 import { restrictionAdvice } from '../branches/restricting.ts';
 import { Blockers } from '../blockers.ts';
-import { examine, restartAdvice, unexamined } from '../doctor.ts';
+import { examine, restartAdvice } from '../doctor.ts';
 import { registerDatabaseImports } from '../projects/routes/database-import-routes.ts';
 import { registerEvents } from '../usage/routes/events-route.ts';
 import { registerAuditHooks } from './audit-hooks.ts';
@@ -71,6 +71,7 @@ import { registerRecordings } from '../merge/routes/recording-routes.ts';
 import { registerCommits } from '../commits/routes/commit-routes.ts';
 import { registerRowComparison } from '../diff/routes/row-routes.ts';
 import { registerSchemas } from '../diff/routes/schema-routes.ts';
+import { uncomparedCopies } from '../shards/reference-copies.ts';
 import { registerShards } from '../shards/routes/shard-routes.ts';
 import { registerStorage } from '../usage/routes/storage-routes.ts';
 import { registerNodes } from '../admin/node-routes.ts';
@@ -256,7 +257,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       const report = async (access: Access, repair: boolean) => {
         const risks = (await options.nodes?.risks()) ?? [];
         const notes = [
-          ...unexamined(control),
+          ...uncomparedCopies(control),
           ...risks,
           ...(await restartAdvice(control)),
           ...restrictionAdvice(control.context.metadata),

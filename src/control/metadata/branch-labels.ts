@@ -14,3 +14,7 @@ export function labelOf(metadata: Metadata, branch: BranchRow): string {
   const source = parent === undefined ? 'a removed branch' : labelOf(metadata, parent);
   return `temporary copy of ${source} (${PURPOSES[branch.holder as Purpose] ?? 'created by another release'})`;
 }
+
+export function labelWithProject(metadata: Metadata, branch: BranchRow): string {
+  return `branch ${labelOf(metadata, branch)} of project ${metadata.byId('projects', branch.project_id)!.name}`;
+}

@@ -2,7 +2,8 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { World } from '../../../test/harness/fake-world.ts';
 import { shardedShop } from '../../../test/harness/sharded-shop.ts';
-import { examine, unexamined } from '../doctor.ts';
+import { examine } from '../doctor.ts';
+import { uncomparedCopies } from './reference-copies.ts';
 import { Settings } from '../metadata/settings.ts';
 
 test("agents get no RPC calls of cluster version 7 until the cluster's upgrade is finalized", async () => {
@@ -11,7 +12,7 @@ test("agents get no RPC calls of cluster version 7 until the cluster's upgrade i
   const shop = await shardedShop(world, 's1');
   await examine(world.control, false);
   assert.deepEqual([...world.shards.callsOfVersion7], []);
-  assert.match(unexamined(world.control).join(), /not all copies .* "strata cluster finalize"/);
+  assert.match(uncomparedCopies(world.control).join(), /not all copies .* "strata cluster finalize"/);
 
   new Settings(world.metadata).set('cluster-version', '7');
   await world.control.endpoints.lifecycle.destroyCompute(shop.homeId);
@@ -23,7 +24,7 @@ test("agents get no RPC calls of cluster version 7 until the cluster's upgrade i
 test('strata doctor names each stopped shard whose reference tables it could not check', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
-  assert.deepEqual(unexamined(world.control), []);
+  assert.deepEqual(uncomparedCopies(world.control), []);
   await world.control.endpoints.lifecycle.destroyCompute(shop.writerIds()[0]!);
-  assert.match(unexamined(world.control).join(), /^branch main of project .* no compute is running for s2:/);
+  assert.match(uncomparedCopies(world.control).join(), /^branch main of project .* no compute is running for s2:/);
 });

@@ -3,6 +3,7 @@ import { SHARD_GUARDS_VERSION } from '../../api/shards/service.ts';
 import type { Finding } from '../../api/v2/monitoring.ts';
 import { toStrataError } from '../../base/errors.ts';
 import { differingTables } from '../../sharding/database/references.ts';
+import { labelWithProject } from '../metadata/branch-labels.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { branchesWithLayouts, branchOfShard, currentLayout, HOME_SHARD } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
@@ -35,7 +36,7 @@ export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchR
  * Returns a message for each sharded branch in which `examineReferenceCopies` cannot compare all copies of the
  * reference tables, with the reason.
  */
-export function uncomparedCopies(parts: Parts, nameOf: (row: BranchRow) => string): string[] {
+export function uncomparedCopies(parts: Parts): string[] {
   const { metadata } = parts.context;
   const obstacle = clusterVersionObstacle(metadata, SHARD_GUARDS_VERSION);
   return branchesWithLayouts(metadata).flatMap((home) => {
@@ -43,7 +44,7 @@ export function uncomparedCopies(parts: Parts, nameOf: (row: BranchRow) => strin
     const suspended = shards.filter(({ id }) => id === undefined).map(({ name }) => name);
     if (shards.length < 2 || (obstacle === undefined && suspended.length === 0)) return [];
     const reason = obstacle ?? `no compute is running for ${suspended.join(', ')}: wake all shards with a scatter read`;
-    return [`${nameOf(home)}: not all copies of reference tables were compared, because ${reason}`];
+    return [`${labelWithProject(metadata, home)}: not all copies of reference tables were compared, because ${reason}`];
   });
 }
 
