@@ -1,4 +1,6 @@
 /** Request defaults and parts of responses that the routes of several features share. */
+import { once } from 'node:events';
+import { PassThrough } from 'node:stream';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import type { ConnectionDetails } from '../../api/v2/endpoints.ts';
 import type { PageQuery } from '../../api/v2/request-values.ts';
@@ -62,6 +64,22 @@ export function whileConnected({ raw }: FastifyReply, reason?: StrataError): Abo
   const left = new AbortController();
   raw.once('close', () => left.abort(reason ?? new StrataError('unavailable', 'the client disconnected')));
   return left.signal;
+}
+
+/**
+ * Returns the body of a streamed response, and a function that writes to it at the client's pace. Its `error` event is
+ * ignored, because an error before streaming begins is sent as a normal error response.
+ */
+export function streamedText(): { readonly text: PassThrough; readonly write: (piece: string) => Promise<void> } {
+  const text = new PassThrough().on('error', () => {});
+  const write = async (piece: string): Promise<void> => {
+    if (text.destroyed) throw new StrataError('unavailable', 'the client disconnected');
+    if (text.write(piece)) return;
+    const waited = new AbortController();
+    const events = ['drain', 'close'].map((name) => once(text, name, { signal: waited.signal }));
+    await Promise.race(events).finally(() => waited.abort());
+  };
+  return { text, write };
 }
 
 /** Returns the connection details for each database whose login role has a known password. */

@@ -1,10 +1,9 @@
 /** API routes that compare the rows of branches, and track the rows that a client copies between them. */
-import { PassThrough } from 'node:stream';
-import { once } from 'node:events';
 import { StrataError } from '../../../base/errors.ts';
 import { pointsOf, withComparedRows } from '../branch-rows.ts';
 import { readRowDifference, SHOWN_ROWS_MAX } from '../row-difference.ts';
 import { writePatch } from '../row-patch.ts';
+import { streamedText } from '../../routes/answers.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 
 export function registerRowComparison({ serve, show, control }: ApiScope): void {
@@ -15,14 +14,7 @@ export function registerRowComparison({ serve, show, control }: ApiScope): void 
     const points = pointsOf(branch, query);
     if (query.format === 'sql') {
       if (database === undefined) throw new StrataError('bad-request', 'db_name is required with format=sql');
-      const text = new PassThrough();
-      // Ignore the stream's `error` event. An error that occurs before streaming begins is sent as a normal error
-      // response instead.
-      text.on('error', () => {});
-      const write = async (piece: string): Promise<void> => {
-        if (text.destroyed) throw new StrataError('unavailable', 'the client disconnected');
-        if (!text.write(piece)) await Promise.race([once(text, 'drain'), once(text, 'close')]);
-      };
+      const { text, write } = streamedText();
       await new Promise<void>((begun, failed) => {
         withComparedRows(control, project, points, async (compared) => {
           access.requireAgain();

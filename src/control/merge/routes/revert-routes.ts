@@ -1,6 +1,4 @@
 /** The API routes that revert commits, and that write a repair script for them. */
-import { once } from 'node:events';
-import { PassThrough } from 'node:stream';
 import { countRows } from '../../../api/v2/client-helpers.ts';
 import type { RevertAnswer } from '../../../api/v2/merges.ts';
 import { StrataError } from '../../../base/errors.ts';
@@ -8,6 +6,7 @@ import { formatCount } from '../../../base/format.ts';
 import { formatCommitId } from '../../commits/commit-ids.ts';
 import type { Control } from '../../control.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
+import { streamedText } from '../../routes/answers.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import { revertCommits, type RevertTerms, subjectOf } from '../reverts.ts';
 import { askerOf, mergeAnswer } from './merge-answer.ts';
@@ -58,11 +57,10 @@ export function registerReverts({ serve, control }: ApiScope): void {
   serve('POST /projects/:project/branches/:branch/repair_script', async ({ params, body, id, access }, reply) => {
     access.requireOnBranch('rows.read', params.project, params.branch);
     const branch = control.branches.ready(params.project, params.branch);
-    const text = new PassThrough().on('error', () => {});
+    const { text, write } = streamedText();
     const begun = Promise.withResolvers<undefined>();
     let hasBegun = false;
     const writeScript = async (piece: string): Promise<void> => {
-      if (text.destroyed) throw new StrataError('unavailable', 'the client disconnected');
       if (!hasBegun) {
         access.requireAgain();
         const title = `Reverts ${subjectOf(body.revert)} of branch ${branch.name}. Run it with psql.`;
@@ -70,10 +68,7 @@ export function registerReverts({ serve, control }: ApiScope): void {
         hasBegun = true;
         begun.resolve(undefined);
       }
-      if (text.write(piece)) return;
-      const waited = new AbortController();
-      const events = ['drain', 'close'].map((name) => once(text, name, { signal: waited.signal }));
-      await Promise.race(events).finally(() => waited.abort());
+      await write(piece);
     };
     const ended = revert(control, branch, { ...body.revert, ...askerOf(access), preview: true, writeScript });
     ended.then(
