@@ -10,7 +10,8 @@
  */
 import { StrataError } from '../../base/errors.ts';
 import type { BranchRow, Metadata, ProjectRow } from '../metadata/metadata.ts';
-import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
+import { db, lit } from '../metadata/query.ts';
+import { branchOrSuccessor, restoredIdOf } from '../metadata/restore-chains.ts';
 import { requireClusterVersion } from '../metadata/settings.ts';
 import { homeOf, isShard } from '../metadata/shard-layouts.ts';
 import { heldBy } from '../metadata/conditions.ts';
@@ -23,10 +24,6 @@ interface Protection {
   readonly restricted?: boolean | undefined;
   readonly expires_at?: string | null | undefined;
 }
-
-const restoreOf = prepared((backupId: Parameter<string>) =>
-  db.selectFrom('restores').select('branch_id').where('backup_id', '=', backupId),
-);
 
 /** Returns true if the project is in strict mode, in which restriction follows the rows. */
 export function isStrict(metadata: Metadata, projectId: string): boolean {
@@ -115,9 +112,9 @@ export function protectionOf(
 
 function originalOf(metadata: Metadata, branch: BranchRow): BranchRow | undefined {
   if (isShard(branch)) return homeOf(metadata, branch);
-  if (branch.kind !== 'branch') return metadata.byId('branches', branch.copy_of ?? branch.parent_id);
-  const id = metadata.get(restoreOf(branch.id))?.branch_id ?? branch.copy_of;
-  if (id !== null) return metadata.byId('branches', id);
+  if (branch.kind !== 'branch') return branchOrSuccessor(metadata, branch.copy_of ?? branch.parent_id);
+  const id = restoredIdOf(metadata, branch.id) ?? branch.copy_of;
+  if (id !== null) return branchOrSuccessor(metadata, id);
   if (branch.restore_status !== 'restored') return undefined;
   // The branch was restored from a snapshot by a release before 0.5.0, which did not set `copy_of`. Use the snapshot as
   // its original or, if that is gone, the branch that the restore was to replace.

@@ -27,6 +27,7 @@ import { requireAllowed } from '../core/branch-traits.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
 import { IS_HELD, IS_NOT_SHARD, IS_STORED, IS_UNFINISHED, IS_VISIBLE, matchesSearch } from '../metadata/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
+import { forgetRestores } from '../metadata/restore-chains.ts';
 import { homeOf, retainedShards, updateShardsOf } from '../metadata/shard-layouts.ts';
 import { RestrictedRows } from './restricted-rows.ts';
 import { ShardCopies } from './shard-copies.ts';
@@ -503,21 +504,7 @@ export class Branches {
       // Deleting the branch's row also deletes its roles and databases.
       metadata.run(db.deleteFrom('branches').where('id', '=', branch.id));
       if (branch.isolated_lsn > 0 || branch.inherited_secrets !== null) this.#catalog.forgetPasswordsOf(branch);
-      metadata.run(
-        db
-          .deleteFrom('restores')
-          .where((eb) => eb('branch_id', '=', branch.id).or('backup_id', '=', branch.id))
-          .where((eb) =>
-            eb.not(
-              eb.exists(
-                eb
-                  .selectFrom('branches')
-                  .select('id')
-                  .where('id', 'in', [eb.ref('branch_id'), eb.ref('backup_id')]),
-              ),
-            ),
-          ),
-      );
+      forgetRestores(metadata, branch.id);
       purgeProject(metadata, branch.project_id);
     };
     await this.#removals.run(branch.project_id, () => operations.run(operationId, work, { retry: true, onFinished }));

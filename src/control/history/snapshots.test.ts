@@ -2,6 +2,8 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DEV_BRANCH_ANNOTATION } from '../../api/settings/dev-branches.ts';
 import type { ScheduleItem, SnapshotUpdateOptions } from '../../api/v2/snapshots.ts';
+import { restrictCopies } from '../access/restriction.ts';
+import { db } from '../metadata/query.ts';
 import { lastDueMs } from './backup-schedule.ts';
 import { fails, World } from '../../../test/harness/fake-world.ts';
 import { restoreBranch } from './restores.ts';
@@ -172,6 +174,51 @@ test('finalizing a snapshot restore moves the copies of the branch, and the rest
   const { branch } = await snapshots.restore(project, id, { finalize_restore: true });
   assert.equal(branches.get(project.id, look.id).copy_of, branch.id);
   assert.equal(branches.get(project.id, child.id).restricted_by, branch.id);
+});
+
+test('a backup stays a copy of its branch after the backups of later snapshot restores are removed', async () => {
+  const { world, project, main } = await worldWithSnapshot();
+  await using _ = world;
+  const { context, snapshots, branches, operations } = world.control;
+  const { metadata } = context;
+  const remove = async (id: string) => {
+    branches.remove(metadata.byId('branches', id)!);
+    await operations.idle();
+    assert.equal(metadata.byId('branches', id), undefined);
+  };
+  const holders = [];
+  for (const name of ['a', 'b', 'c'])
+    holders.push((await snapshots.create(project.id, main.id, { name })).snapshot.holder!);
+  const ids = [];
+  for (const id of holders) ids.push((await snapshots.restore(project, id, { finalize_restore: true })).branch.id);
+  for (const id of ids.slice(0, 2)) await remove(id);
+  metadata.update('branches', ids[2]!, { restricted: 1, protected: 1 });
+  restrictCopies(metadata, project.id);
+  assert.equal(branches.get(project.id, main.id).restricted, 1);
+
+  const { branch: other } = await branches.create(project, { name: 'other' }, []);
+  const { snapshot } = await snapshots.create(project.id, other.id, { name: 'd' });
+  const { branch: successor } = await snapshots.restore(project, snapshot.holder!, { finalize_restore: true });
+  await remove(successor.id);
+  snapshots.delete(project.id, snapshot.holder!);
+  await operations.idle();
+  await remove(other.id);
+  const kept = metadata.all(db.selectFrom('restores').select('branch_id')).map((row) => row.branch_id);
+  assert.deepEqual(kept.toSorted(), ids.toSorted());
+});
+
+test('finalizing keeps the expiration of a restricted branch, and its kind if the snapshot is gone', async () => {
+  const { world, project } = await worldWithSnapshot();
+  await using _ = world;
+  const { context, snapshots, branches } = world.control;
+  const { branch } = await branches.create(project, { name: 'incident' }, []);
+  const traits = { restricted: 1, protected: 0, expires_at: world.nowMs + DAY_MS, init_source: 'schema-only' } as const;
+  context.metadata.update('branches', branch.id, traits);
+  const { snapshot } = await snapshots.create(project.id, branch.id, { name: 'good' });
+  const { branch: look } = await snapshots.restore(project, snapshot.holder!, { name: 'look' });
+  snapshots.delete(project.id, snapshot.holder!);
+  await snapshots.finalize(project, look.id, undefined);
+  assert.partialDeepStrictEqual({ ...branches.get(project.id, look.id) }, { name: 'incident', ...traits });
 });
 
 test('a request fails if a snapshot restore replaces its branch while the request runs', async () => {

@@ -359,7 +359,10 @@ export class Snapshots {
     const isHidden = restricted === 0 && decideForSession(metadata, replaced, 'rows.read', origin).outcome === 'hide';
     const keepsOwner = restricted === 0 && !isHidden;
     const keepsPasswords = !isHidden || isProductionHome(replaced);
-    const ownSnapshot = snapshot?.parent_id === replaced.id ? snapshot : undefined;
+    const isOwn = (snapshot?.parent_id ?? restored.copy_of) === replaced.id;
+    // A branch that was restricted in its own right keeps its protection and its expiration time as they are.
+    const needsProtection =
+      restricted === 1 && (replaced.restricted === 0 || originalsOf(metadata, replaced).length > 1);
     metadata.update('branches', replaced.id, {
       ...backupOwner(replaced),
       name: oldName,
@@ -375,7 +378,7 @@ export class Snapshots {
     metadata.update('branches', restored.id, {
       name: replaced.name,
       is_default: Math.max(replaced.is_default, restored.is_default),
-      protected: Math.max(replaced.protected, restored.protected, restricted),
+      protected: Math.max(replaced.protected, restored.protected, Number(needsProtection)),
       restricted,
       restricted_by:
         replaced.restricted_by ?? (restricted > replaced.restricted ? originOf(metadata, restored).id : null),
@@ -384,7 +387,7 @@ export class Snapshots {
       backup_schedule: replaced.backup_schedule,
       backed_up_at: replaced.backed_up_at,
       parent_id: replaced.parent_id,
-      ...(ownSnapshot && {
+      ...(isOwn && {
         parent_lsn: replaced.parent_lsn,
         parent_timestamp_us: replaced.parent_timestamp_us,
         init_source: replaced.init_source,
@@ -392,8 +395,8 @@ export class Snapshots {
       ids_apart: replaced.ids_apart,
       annotation: replaced.annotation,
       ...(keepsOwner && ownerOf(replaced)),
-      expires_at: restricted === 1 ? null : replaced.expires_at,
-      ttl_seconds: restricted === 1 ? null : replaced.ttl_seconds,
+      expires_at: needsProtection ? null : replaced.expires_at,
+      ttl_seconds: needsProtection ? null : replaced.ttl_seconds,
       restore_status: 'finalized',
       catalog_is_seen: 0,
       copies_subscriptions: 1,
@@ -430,7 +433,7 @@ export class Snapshots {
       db.selectFrom('restores').select('shared_until_us').where('branch_id', '=', replaced.id),
     );
     const sharedUntilUs = Math.min(
-      ownSnapshot?.parent_timestamp_us ?? project.created_at * 1000,
+      (isOwn ? snapshot?.parent_timestamp_us : undefined) ?? project.created_at * 1000,
       ...earlier.map((restore) => restore.shared_until_us),
     );
     metadata.run(
