@@ -13,6 +13,7 @@ import { type ProjectArgument, ProjectOfCommands } from '../parts/command.tsx';
 import { Empty, Failure, Loading } from '../parts/notice.tsx';
 import { Denied, PageGate } from '../parts/page-gate.tsx';
 import { formatPlace } from '../place.ts';
+import { ReplacedBanner } from '../snapshots/replaced-banner.tsx';
 import { actionOf, platformPage, projectPage } from './pages.tsx';
 import { BranchSelector, ProjectSelector } from './selectors.tsx';
 import { Sidebar } from './sidebar.tsx';
@@ -67,6 +68,7 @@ export function Shell() {
         </p>
       )}
       <BlockerBanner project={project} />
+      <ReplacedBanner projectId={project?.id} />
       <LateFailures />
       <div class="workspace">
         <Sidebar project={project} isOpen={isMenuOpen} onNavigate={enterPage} />

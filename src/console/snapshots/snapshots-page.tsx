@@ -1,6 +1,6 @@
 /** The Snapshots page: a project's snapshots, the branches restored from them, and the selected branch's schedule. */
 import type { ComponentChildren } from 'preact';
-import { useState } from 'preact/hooks';
+import { useEffect, useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
 import { allows, branchParams } from '../../api/v2/client-helpers.ts';
@@ -28,6 +28,8 @@ export function SnapshotsPage({
   const branches = useBranches(project.id).data?.branches ?? [];
   const byId = new Map<string | null | undefined, Branch>(branches.map((each) => [each.id, each]));
   const branch = byId.get(branchId);
+  // A dialog shows the name with which it was opened. A snapshot restore can give that name to another branch.
+  useEffect(() => setDialog(undefined), [branch?.name]);
   const { data, error } = useApi('GET /projects/:project/snapshots', { project: project.id });
   const schedule = useApi('GET /projects/:project/branches/:branch/backup_schedule', branch && branchParams(branch))
     .data?.schedule;

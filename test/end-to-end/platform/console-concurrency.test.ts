@@ -185,6 +185,15 @@ describe('the console beside another client', { skip: noChromium }, () => {
     assert.equal(await branchSelector(page).locator('option:checked').textContent(), 'late');
   });
 
+  test('a snapshot restore by another client closes the dialog, and a banner leads to the restored branch', async () => {
+    await page.getByRole('button', { name: /^Schedule…/ }).click();
+    await dialog().waitFor();
+    await platform.cli(['snapshots', 'restore', 'good', '--finalize']);
+    await dialog().waitFor({ state: 'detached' });
+    await page.getByRole('link', { name: 'Go to late', exact: true }).click();
+    await page.getByText('Automatic snapshots of late:').waitFor();
+  });
+
   test('adding an existing user takes no rights from them', async () => {
     await platform.cli(['users', 'invite', 'ada', '--role', 'admin']);
     await platform.cli(['users', 'invite', 'max', '--role', 'maintainer']);
