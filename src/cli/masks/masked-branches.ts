@@ -142,7 +142,7 @@ async function lostMasks(api: ProjectScope['api'], branch: Branch, file: RulesFi
   try {
     return (await api.request('POST /projects/:project/branches/:branch/masks/compare', input)).lost_masks;
   } catch (error) {
-    // A platform before 0.18.1 has no such route.
+    // A platform before 0.19.0 has no such route.
     if (error instanceof CliError && error.code === 'NOT_FOUND') return [];
     throw error;
   }
