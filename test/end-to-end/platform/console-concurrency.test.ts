@@ -218,9 +218,8 @@ describe('the console beside another client', { skip: noChromium }, () => {
   test('a command names its project by ID once another project has the same name', async () => {
     const { id, name } = (await platform.cliJson<Project[]>(['projects', 'list']))[0]!;
     await visitPage(page, 'Settings');
-    await page.getByText(`strata quotas list --project ${name}`).waitFor();
+    await page.getByText(`strata projects update ${name} --name`).waitFor();
     assert.equal((await platform.api('POST', '/projects', { project: { name } })).status, 201);
-    await page.getByText(`strata quotas list --project ${id}`).waitFor();
     await page.getByText(`strata projects update ${id} --name ${name}`).waitFor();
   });
 
