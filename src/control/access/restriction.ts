@@ -11,7 +11,7 @@
 import { StrataError } from '../../base/errors.ts';
 import type { BranchRow, Metadata, ProjectRow } from '../metadata/metadata.ts';
 import { db, lit } from '../metadata/query.ts';
-import { branchOrSuccessor, restoredIdOf } from '../metadata/restore-chains.ts';
+import { branchOrSuccessor, restoredIdOf } from './restore-chains.ts';
 import { requireClusterVersion } from '../metadata/settings.ts';
 import { homeOf, isShard } from '../metadata/shard-layouts.ts';
 import { heldBy } from '../metadata/conditions.ts';

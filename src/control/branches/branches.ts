@@ -27,7 +27,7 @@ import { requireAllowed } from '../core/branch-traits.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
 import { IS_HELD, IS_NOT_SHARD, IS_STORED, IS_UNFINISHED, IS_VISIBLE, matchesSearch } from '../metadata/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
-import { forgetRestores } from '../metadata/restore-chains.ts';
+import { forgetRestores } from '../access/restore-chains.ts';
 import { homeOf, retainedShards, updateShardsOf } from '../metadata/shard-layouts.ts';
 import { RestrictedRows } from './restricted-rows.ts';
 import { ShardCopies } from './shard-copies.ts';

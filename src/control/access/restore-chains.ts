@@ -3,8 +3,8 @@
  * branch that has become a backup itself. A backup belongs to the branch at the end of its chain, even if the backups
  * between them were removed.
  */
-import type { BranchRow, Metadata } from './metadata.ts';
-import { db, type Parameter, prepared } from './query.ts';
+import type { BranchRow, Metadata } from '../metadata/metadata.ts';
+import { db, type Parameter, prepared } from '../metadata/query.ts';
 
 const restoreOf = prepared((backupId: Parameter<string>) =>
   db.selectFrom('restores').select('branch_id').where('backup_id', '=', backupId),
