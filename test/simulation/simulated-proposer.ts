@@ -189,7 +189,9 @@ export class SimulatedProposer {
   deliver(connection: string, message: FromAcceptor): void {
     const peer = this.#connections.indexOf(connection);
     if (this.#stopped || peer < 0 || (message.kind === 'term-notice' && this.#isIdle)) return;
-    this.#heardAt[peer] = this.#world.scheduler.now;
+    // The simulated network can lose an append on a connection that stays open, which TCP cannot. Only a new connection
+    // resends that WAL, so a granted lease must not postpone the timeout.
+    if (message.kind !== 'lease') this.#heardAt[peer] = this.#world.scheduler.now;
     this.#world.trace(this.name, () => `hears a${this.#nodeOf(peer)}: ${describe(message)}`);
     // Ignore two kinds of reply here, because other methods handle them. `deliverRead` handles WAL that was read from
     // an acceptor. `deliverResumePoint` handles the LSN at which a lost log can be recreated.
