@@ -58,6 +58,10 @@ export const ACCEPTED: Readonly<Record<string, readonly Read[]>> = {
     'SELECT min(ti), max(ti), max(tc), max(d), max(words), max(t COLLATE "und-x-icu") FROM a',
     'SELECT count(*) FROM a GROUP BY tn ORDER BY tn',
     'SELECT ti FROM a GROUP BY ti ORDER BY ti COLLATE "C"',
+    ...['nm', 'ti::name', 'ARRAY[nm]', 'd', 'tn'].map(
+      (value) => `SELECT count(DISTINCT ${value}) FILTER (WHERE x > 0) FROM a`,
+    ),
+    'SELECT m, array_agg(DISTINCT a.nm ORDER BY nm) FILTER (WHERE x > 0) FROM a GROUP BY m',
   ],
   'sums and averages of a scatter read have the same type and scale as in Postgres': [
     'SELECT avg(x), avg(id), avg(big), avg(n), avg(span), avg(n / 1e20), avg(n * 1e20), avg(f::numeric) FROM a',

@@ -162,10 +162,8 @@ class Partials {
       // The shards also group by the arguments, and the combining query runs the aggregate itself.
       const { args, agg_filter: filter, agg_order: order } = call;
       if (contains(args, 'RowExpr') || contains(args, 'A_Star') || contains(args, 'NamedArgExpr')) return undefined;
-      // With a filter, an argument must not be evaluated for the other rows.
-      const guard = (value: Node): Node => (filter ? expression('CASE WHEN $1 THEN $2 END', filter, value) : value);
       const grouped = (value: Node): Node =>
-        contains(value, 'ColumnRef') ? reference(this.#add(guard(value), true)) : value;
+        contains(value, 'ColumnRef') ? reference(this.#addFiltered(value, filter)) : value;
       if (!contains(args, 'ColumnRef')) return undefined;
       const sorts = order?.map((node) => (node as { SortBy: SortBy }).SortBy);
       return {
@@ -202,8 +200,15 @@ class Partials {
     return { FuncCall: { ...unfiltered, args: [reference(this.#add({ FuncCall: call }, false))] } };
   }
 
-  #add(value: Node, isGroup: boolean): number {
-    const text = this.#textOf(value);
+  /** Adds a grouping column that evaluates `value` only for the rows that pass `filter`. */
+  #addFiltered(value: Node, filter: Node | undefined): number {
+    if (filter === undefined) return this.#add(value, true);
+    // CASE would add a NULL with the collation of the type, which for `name` can conflict with that of the value.
+    const guarded = expression('(SELECT $1 WHERE $2)', value, filter);
+    return this.#add(guarded, true, this.#textOf(value) + this.#textOf(filter));
+  }
+
+  #add(value: Node, isGroup: boolean, text = this.#textOf(value)): number {
     const index = this.columns.findIndex((column) => column.text === text);
     return index < 0 ? this.columns.push({ value, text, isGroup }) - 1 : index;
   }
