@@ -44,7 +44,10 @@ export async function* runPgDump(request: DumpRequest): AsyncGenerator<Buffer> {
   let failure: unknown;
   const { child, clean } = await start(request, (error) => (failure = error));
   let complaints = '';
+  let isStopped = false;
   child.stderr?.setEncoding('utf8').on('data', (text: string) => {
+    // If the caller stops reading, pg_dump can report the closed pipe before the signal reaches it.
+    if (isStopped) return;
     if (request.onMessage !== undefined) request.onMessage(text);
     else complaints = (complaints + text).slice(-STDERR_MAX);
   });
@@ -60,6 +63,7 @@ export async function* runPgDump(request: DumpRequest): AsyncGenerator<Buffer> {
     if (failure !== undefined) throw failure;
     if (problem !== '') throw new CliError(`pg_dump failed: ${complaints.trim() || problem}`);
   } finally {
+    isStopped = true;
     child.kill();
     await exited;
     clean();
