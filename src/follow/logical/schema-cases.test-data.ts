@@ -21,6 +21,8 @@ const PARTITIONED = `CREATE TABLE p (id int, k int, v text, t_id int REFERENCES 
   INSERT INTO p SELECT i, i % 2 + 1, 'v', i FROM generate_series(1, 10) AS i`;
 const FUNCTION = `CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 1'; ALTER TABLE t ALTER b SET DEFAULT f()`;
 const ENUM = `CREATE TYPE mood AS ENUM ('sad', 'fine'); ALTER TABLE t ADD m mood DEFAULT 'sad'`;
+const SWAP_LABELS = `ALTER TYPE mood RENAME VALUE 'sad' TO 'x'; ALTER TYPE mood RENAME VALUE 'fine' TO 'sad';
+  ALTER TYPE mood RENAME VALUE 'x' TO 'fine'`;
 const TRIGGER = `CREATE FUNCTION shout() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN NEW.a := NEW.a || '!'; RETURN NEW; END$$;
   CREATE TRIGGER shout BEFORE INSERT OR UPDATE ON t FOR EACH ROW EXECUTE FUNCTION shout()`;
 
@@ -106,6 +108,18 @@ export const SCHEMA_CASES: readonly SchemaCase[] = [
     name: 'renamed_label',
     setup: ENUM,
     changes: [WRITE, `ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'`, WRITE],
+    copies: ['t'],
+  },
+  {
+    name: 'labels_swapped_twice',
+    setup: ENUM,
+    changes: [SWAP_LABELS, WRITE, SWAP_LABELS],
+    copies: ['t'],
+  },
+  {
+    name: 'replaced_attribute',
+    setup: `CREATE TYPE pair AS (x int, y int); ALTER TABLE t ADD p pair; UPDATE t SET p = (1, 2)`,
+    changes: ['ALTER TYPE pair DROP ATTRIBUTE y, ADD ATTRIBUTE y int'],
     copies: ['t'],
   },
   { name: 'drop_enum', setup: ENUM, changes: [WRITE, 'ALTER TABLE t DROP m; DROP TYPE mood'] },

@@ -284,14 +284,19 @@ export class Synchronization implements Disposable {
   async #addLabels(): Promise<void> {
     if (this.#request.strategy !== 'alter' && !this.#isLoading) return;
     const { state, target } = this.#parts;
-    for (const { key, enumType, definition } of this.#wanted) {
+    for (const { key, enumType, definition, memberVersions } of this.#wanted) {
       const old = state.get(key);
       const statements = enumType && old?.enumType && old.failure === undefined && addedLabels(old.enumType, enumType);
       if (!statements || statements.length === 0) continue;
       await target.begin();
       await target.run(statements);
       const same = old.enumType.name === enumType.name && { definition };
-      state.set({ ...old, ...same, enumType: { ...old.enumType, labels: enumType.labels } });
+      state.set({
+        ...old,
+        ...same,
+        enumType: { ...old.enumType, labels: enumType.labels },
+        memberVersions: { ...memberVersions, ...old.memberVersions },
+      });
       await state.commit();
     }
   }

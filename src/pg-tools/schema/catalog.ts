@@ -85,6 +85,9 @@ export interface EnumType extends Named {
   readonly labels: readonly { readonly oid: number; readonly label: string }[];
 }
 
+/** The `xmin` of each label of an enum by its OID, or of each attribute of a composite type by its number. */
+export type MemberVersions = Readonly<Record<number, string>>;
+
 /** An index of a partition that is attached to an index of the parent. Keys are `catalog/oid`, as `keyOf` has them. */
 export interface AttachedIndex {
   readonly schema: string;
@@ -99,6 +102,7 @@ export interface SchemaCatalog {
   readonly tables: readonly Table[];
   readonly sequences: readonly Sequence[];
   readonly enums: readonly EnumType[];
+  readonly typeMembers: readonly { readonly oid: number; readonly versions: MemberVersions }[];
   readonly attachedIndexes: readonly AttachedIndex[];
   /** The keys of the objects to leave out, together with everything that depends on them. */
   readonly excludedKeys: readonly string[];
@@ -182,6 +186,9 @@ export function catalogQueries(from: string, major: number): Record<string, stri
         ${list(`SELECT e.oid::int8, enumlabel AS label FROM pg_enum e WHERE enumtypid = t.oid ORDER BY enumsortorder`)}
           AS labels
       FROM pg_type t JOIN pg_namespace n ON n.oid = typnamespace WHERE typtype = 'e'`,
+    typeMembers: `SELECT enumtypid::int8 AS oid, json_object_agg(oid, xmin) AS versions FROM pg_enum GROUP BY enumtypid
+      UNION ALL SELECT reltype::int8, json_object_agg(attnum, a.xmin)
+      FROM pg_class c JOIN pg_attribute a ON attrelid = c.oid WHERE relkind = 'c' GROUP BY reltype`,
     attachedIndexes: `SELECT nspname AS schema, relname AS name, ${indexKey('c.oid')} AS key,
         ${indexKey('inhparent')} AS "parentKey", indrelid::int8 AS table
       FROM pg_inherits JOIN pg_index ON indexrelid = inhrelid JOIN pg_class c ON c.oid = inhrelid

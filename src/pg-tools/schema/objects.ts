@@ -6,7 +6,7 @@ import { createHash } from 'node:crypto';
 import type { ArchiveEntry } from '../restore/archive-contents.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
-import type { SchemaCatalog, EnumType, Sequence, Table } from './catalog.ts';
+import type { SchemaCatalog, EnumType, MemberVersions, Sequence, Table } from './catalog.ts';
 
 export interface SchemaObject {
   /**
@@ -28,6 +28,7 @@ export interface SchemaObject {
   readonly table?: Table;
   readonly sequence?: Sequence;
   readonly enumType?: EnumType;
+  readonly memberVersions?: MemberVersions;
   /** For an index whose entries REINDEX can change: its OID and its relfilenode in the source. */
   readonly build?: { readonly index: number; readonly file: number };
   /** For an attached index, the key of its parent index. */
@@ -128,6 +129,7 @@ function textsOf(entry: ArchiveEntry): Pick<SchemaObject, 'schema' | 'name' | 'd
 function withCatalog(objects: ReadonlyMap<string, SchemaObject>, catalog: SchemaCatalog): SchemaObject[] {
   const byOid = <T extends { oid: number }>(all: readonly T[]) => new Map(all.map((each) => [each.oid, each]));
   const [tables, sequences, enums] = [byOid(catalog.tables), byOid(catalog.sequences), byOid(catalog.enums)];
+  const typeMembers = byOid(catalog.typeMembers);
   const place = ({ schema, name }: { schema: string; name: string }): string => quoteName(schema, name);
   const indexes = new Map(
     catalog.attachedIndexes.flatMap((index) => [index.key, place(index)].map((id) => [id, index])),
@@ -137,7 +139,10 @@ function withCatalog(objects: ReadonlyMap<string, SchemaObject>, catalog: Schema
     const { kind, key, oid, needs } = object;
     const index = indexes.get(kind === 'INDEX ATTACH' ? place(object) : key);
     if (kind === 'TABLE') return { ...object, table: tables.get(oid)! };
-    if (kind === 'TYPE' && enums.has(oid)) return { ...object, enumType: enums.get(oid)! };
+    if (kind === 'TYPE') {
+      const memberVersions = typeMembers.get(oid)?.versions ?? {};
+      return { ...object, memberVersions, ...(enums.has(oid) && { enumType: enums.get(oid)! }) };
+    }
     if (kind === 'SEQUENCE' && object.definition.startsWith('CREATE')) {
       // A sequence depends only on its schema. It survives a DROP of its table, because OWNED BY is removed first.
       const schemas = needed(object).filter((each) => each.kind === 'SCHEMA');

@@ -130,6 +130,7 @@ function placeOf({ table, sequence, enumType }: SchemaObject): Named | undefined
 
 function alter(old: SchemaObject, next: SchemaObject, context: TableContext): Alteration | undefined {
   if (old.table && next.table) return alterTable(old.table, next.table, context);
+  if (!keepsMembers(old, next)) return undefined;
   if (old.enumType && next.enumType)
     return addedLabels(old.enumType, next.enumType)?.length === 0 ? UNCHANGED : undefined;
   if (old.sequence && next.sequence) {
@@ -143,6 +144,14 @@ function alter(old: SchemaObject, next: SchemaObject, context: TableContext): Al
   if (old.kind === next.kind && old.definition === next.definition) return UNCHANGED;
   if (!ROUTINES.includes(old.kind) || old.schema !== next.schema || old.name !== next.name) return undefined;
   return { ...UNCHANGED, additions: [next.definition.replace('CREATE ', 'CREATE OR REPLACE ')] };
+}
+
+/**
+ * Returns false if a label or an attribute of a type has changed, even if the definition is the same again. Labels that
+ * were swapped twice had another meaning in between, and an attribute that was dropped and added has lost its values.
+ */
+function keepsMembers({ memberVersions: before = {} }: SchemaObject, { memberVersions: after }: SchemaObject): boolean {
+  return Object.entries(before).every(([member, version]) => after?.[Number(member)] === version);
 }
 
 function moved(kind: string, from: Named, to: Named, { removals, additions, restrictions }: Alteration): Alteration {

@@ -114,7 +114,9 @@ export class Staging {
     // The text of a value depends on its type's definition, such as an enum's labels.
     const needed = new Set([object]);
     for (const { needs } of needed) for (const key of needs) if (schema.has(key)) needed.add(schema.get(key)!);
-    const types = [...needed].filter(({ kind }) => kind === 'TYPE').map(({ definition }) => definition);
+    const types = [...needed]
+      .filter(({ kind }) => kind === 'TYPE')
+      .map((type) => [type.definition, type.memberVersions]);
     const form = object.table ? streamedForm(object.table) : object.definition;
     // Staged rows need the changes after their snapshot, so they are useless once the branch has advanced.
     return hash('sha256', JSON.stringify([this.#state.moment, form, types]));
