@@ -23,7 +23,7 @@ const OBJECTS = `
   CREATE SERVER remote FOREIGN DATA WRAPPER wrapper; CREATE USER MAPPING FOR postgres SERVER remote;
   CREATE FUNCTION run_dialect() RETURNS language_handler LANGUAGE c AS '$libdir/plpgsql', 'plpgsql_call_handler';
   CREATE TRUSTED LANGUAGE dialect HANDLER run_dialect;
-  CREATE TRUSTED LANGUAGE jargon HANDLER plpgsql_call_handler; ALTER EXTENSION pageinspect ADD LANGUAGE jargon;
+  CREATE TRUSTED LANGUAGE jargon HANDLER run_dialect; ALTER EXTENSION pageinspect ADD LANGUAGE jargon;
   CREATE TYPE word; CREATE FUNCTION word_in(cstring) RETURNS word LANGUAGE internal STRICT AS 'textin';
   CREATE FUNCTION word_out(word) RETURNS cstring LANGUAGE internal STRICT LEAKPROOF AS 'textout';
   CREATE TYPE word (INPUT = word_in, OUTPUT = word_out, LIKE = text); CREATE CAST (word AS text) WITHOUT FUNCTION;
@@ -147,7 +147,10 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
         SELECT lanname FROM pg_language WHERE pg_get_userbyid(lanowner) = current_user ORDER BY 1;
         REVOKE USAGE ON FOREIGN DATA WRAPPER wrapper FROM app;
         SELECT has_foreign_data_wrapper_privilege('app', 'wrapper', 'USAGE')`;
-      assert.equal(await rolledBack(reassign), 't|f|t\ndialect\njargon\nf');
+      // Postgres 15 transfers a subscription only to a superuser.
+      if (version === 15) await assert.rejects(rolledBack(reassign), /change owner of subscription "feed"/);
+      const prepare = version === 15 ? 'DROP SUBSCRIPTION feed;' : '';
+      assert.equal(await rolledBack(prepare + reassign), 't|f|t\ndialect\njargon\nf');
     });
 
     test('imported objects survive an upgrade by dump and restore', { skip: version === 19 }, async () => {
