@@ -9,14 +9,15 @@ const { platform, metric, isWithinLimit, areFilesWithinLimit, content } = await 
 
 suite('a read replica works with a page cache smaller than its database', () => {
   test('a replica with a full cache evicts pages, and still returns the rows of its replay LSN', async () => {
-    // The test needs `pg_buffercache_evict` to push replayed pages out of shared buffers, where most of them would
-    // otherwise stay. That function exists only from Postgres 17 on.
+    // The default shared buffers hold the whole database, so the test must push replayed pages out of them.
+    // `pg_buffercache_evict` exists only from Postgres 17 on. Older versions get small buffers instead.
     const canEvictBuffers = Number(await platform.psql('SHOW server_version_num')) >= 170_000;
     const [writer] = await platform.cliJson<[{ id: string }]>(['endpoints', 'list']);
     const superuser = await platform.connectAdmin(writer.id);
     await superuser.query('CREATE EXTENSION pg_buffercache').finally(() => superuser.end());
     const created = ['endpoints', 'create', 'main', '--read-only'];
     const { id, connection_uri: uri } = await platform.cliJson<{ id: string; connection_uri: string }>(created);
+    if (!canEvictBuffers) await platform.cli(['endpoints', 'set', id, 'shared_buffers=16MB']);
     await content(uri);
     const admin = await platform.connectAdmin(id);
     const replayLsn = async (): Promise<string> =>
@@ -45,7 +46,9 @@ suite('a read replica works with a page cache smaller than its database', () => 
     assert.equal(await platform.psql(sum, uri), await platform.psql(sum));
     const misses = await metric('strata_compute_cache_misses_total', id);
     assert.equal(await content(uri), original, 'with the pages that have come back');
-    await waitUntil(async () => (await metric('strata_compute_cache_misses_total', id)) > misses, 'they were fetched');
+    // A new session fetches a few catalog pages, so one miss proves nothing.
+    const newMisses = async () => (await metric('strata_compute_cache_misses_total', id)) - misses;
+    await waitUntil(async () => (await newMisses()) > 1000, 'they were fetched');
     assert((await metric('strata_compute_cache_evictions_total', id)) > 0);
     assert((await metric('strata_compute_cache_hits_total', id)) > 0);
     await admin.end();
