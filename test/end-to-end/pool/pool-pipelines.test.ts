@@ -19,8 +19,6 @@ after(async () => pooled[Symbol.asyncDispose]());
 await pooled.admin.query('ALTER ROLE alice CONNECTION LIMIT 6');
 await pooled.admin.query('CREATE DATABASE oracle OWNER alice');
 
-const QUERY = 0x51;
-
 async function addressOf(database: string): Promise<RawSession> {
   const parameters = { user: 'alice', database };
   const place =
@@ -53,9 +51,6 @@ test(`random pipelines get the responses of plain Postgres (seed ${SEED}, ${ROUN
       }
       log.push(describeBatch(messages));
       assert.deepEqual(answers[1], answers[0], `round ${round} of seed ${SEED}, after:\n${log.join('\n--\n')}`);
-      // End the round if a transaction has failed and the pipeline had extended-query messages. A later Execute could
-      // run the portal that the failed Query left behind, and stock Postgres would then read freed memory.
-      if (answers[0]!.includes('Z E') && messages.some((bytes) => bytes[0] !== QUERY)) break;
       // Let a second pooled client change a setting and run a query between the first client's pipelines. That must not
       // affect the first client.
       through[1]!.send(encodeMessage('Q', cstring(`SET application_name = 'stranger'; SELECT 1`)));

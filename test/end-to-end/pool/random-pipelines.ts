@@ -47,12 +47,17 @@ export function randomBatch(
   const messages: Buffer[] = [];
   let readyCount = 0;
   const none = Buffer.alloc(2);
+  // A Query that fails in a transaction leaves its unnamed portal behind. Stock Postgres reads freed memory and can
+  // crash if a client then uses that portal. The previous batch may have ended with such a Query.
+  let mayHaveStalePortal = true;
   for (let left = 1 + random(4); left > 0; left--) {
     readyCount++;
     if (random(3) === 0) {
       messages.push(encodeMessage('Q', cstring(random(5) === 0 ? `${pick(texts)}; ${pick(texts)}` : pick(texts))));
+      mayHaveStalePortal = true;
       continue;
     }
+    const start = messages.length;
     for (let count = random(8); count > 0; count--) {
       const rows = Buffer.alloc(4);
       rows.writeUInt32BE(random(3));
@@ -73,9 +78,19 @@ export function randomBatch(
         ])(),
       );
     }
+    if (mayHaveStalePortal && messages.slice(start).some(usesUnnamedPortal)) {
+      // Close comes first, because Postgres skips the messages between an error and the Sync.
+      messages.splice(start, 0, encodeMessage('C', 'P', cstring('')));
+      mayHaveStalePortal = false;
+    }
     messages.push(encodeMessage('S'));
   }
   return { messages, readyCount };
+}
+
+function usesUnnamedPortal(message: Buffer): boolean {
+  const text = message.toString('latin1', 0, 1) + message.toString('latin1', 5);
+  return text.startsWith('E\0') || text === 'DP\0';
 }
 
 export function readable({ type, payload }: WireMessage): string {
