@@ -1,6 +1,8 @@
 /** Runs repair scripts on a followed source, and compares it with a twin that never ran the mistakes. */
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import type { Follow } from '../../../src/api/v2/follow/follows.ts';
 import { noPsql } from '../../clients/programs.ts';
@@ -27,7 +29,12 @@ for (const method of ['logical', 'physical'] as const) {
       const prod = new FollowedProject(platform, await platform.cliJson<Follow>(follow));
       const caughtUp = async () => prod.applied(await source.sql('SELECT pg_current_wal_flush_lsn()'));
       const scope = ['--project', prod.id];
-      const psql = (input: string) => execFileSync('psql', ['-X', '-q', source.url()], { input, stdio: 'pipe' });
+      // psql stops reading at the first error. A long script on its standard input would then fail with EPIPE.
+      const file = join(platform.dataDir, 'repair.sql');
+      const psql = (script: string) => {
+        writeFileSync(file, script);
+        execFileSync('psql', ['-X', '-q', '-f', file, source.url()], { stdio: 'pipe' });
+      };
 
       for (let number = 0; number < rounds(2, 10); number++) {
         await runRound({
