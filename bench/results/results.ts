@@ -240,7 +240,7 @@ export const RESULTS = {
       'Branch creation, the same': ['0.3 s, p99 5.0; 0.2 s, p99 1.1'],
       '300 new branches; 300 wakes at once (0.19.0)': ['First client 0.50; 0.18 s. Last client 36; 26 s'],
       'Commit p99 meanwhile': ['79; 99 ms'],
-      'Idle CPU with 5,000 projects (0.12.0)': ['1.9% of a core'],
+      'Idle CPU with 5,000 projects (0.19.0)': ['4.1% of a core after creating them; 1.0% after a restart'],
       'Commits beside a runaway sandbox (0.13.1, on tmpfs)': ['0.56 × if it inserts; otherwise 0.75 to 0.85 ×'],
       'Beside its inserts': ['Branch creation 252 ms, not 50; cold wake and scan 1.0 s, not 0.2'],
     },
