@@ -230,11 +230,8 @@ export class EndpointLifecycle {
       if (row.suspended_by_user === 0) this.#context.metadata.update('endpoints', endpointId, { suspended_by_user: 1 });
       return { endpoint: row, operationIds: [] };
     }
-    const operationId = this.#context.metadata.transaction(() => {
-      const change = { pending_state: 'idle', suspended_by_user: 1, updated_at: this.#context.now() } as const;
-      this.#context.metadata.update('endpoints', endpointId, change);
-      return this.#context.operations.begin('suspend_compute', refsOf(row));
-    });
+    const change = { pending_state: 'idle', suspended_by_user: 1, updated_at: this.#context.now() } as const;
+    const operationId = this.#begin('suspend_compute', row, change);
     this.#starting.delete(endpointId);
     const done = this.#locks.run(endpointId, () =>
       this.#withGatewayClosed(endpointId, () => this.#suspendNow(operationId, endpointId)),
@@ -393,10 +390,7 @@ export class EndpointLifecycle {
   remove(row: EndpointRow, { isStopped = false } = {}): EndpointChange & { readonly done: Promise<void> } {
     const { metadata, operations, now } = this.#context;
     const change = { deleted_at: row.deleted_at ?? now(), pending_state: 'idle' } as const;
-    const operationId = metadata.transaction(() => {
-      metadata.update('endpoints', row.id, change);
-      return operations.begin('suspend_compute', refsOf(row));
-    });
+    const operationId = this.#begin('suspend_compute', row, change);
     const done = operations.run(operationId, () => this.destroyCompute(row.id), {
       retry: true,
       onFinished: () => metadata.run(db.deleteFrom('endpoints').where('id', '=', row.id)),
@@ -578,16 +572,14 @@ export class EndpointLifecycle {
   }
 
   #beginStart(row: EndpointRow, what: 'start' | 'wake'): PendingStart {
-    const { metadata, operations, disk, ownership, config, now } = this.#context;
+    const { operations, disk, ownership, config, now } = this.#context;
     if (ownership?.replaced !== undefined) throw ownership.replaced;
     refuseDisabled(row);
     // Reject the start if the control plane's disk is full. Skip this check if there are standby control planes,
     // because in such a cluster a wake writes nothing to that disk.
     if (config.hasStandbys !== true && disk?.level === 'exhausted') throw disk.error();
-    const operationId = metadata.transaction(() => {
-      metadata.update('endpoints', row.id, { pending_state: 'active', suspended_by_user: 0, updated_at: now() });
-      return operations.begin('start_compute', refsOf(row));
-    });
+    const change = { pending_state: 'active', suspended_by_user: 0, updated_at: now() } as const;
+    const operationId = this.#begin('start_compute', row, change);
     const isWanted = (): boolean => this.#starting.get(row.id) === pending && pending.isWanted;
     const start = () =>
       this.computeQuotas.admit(row, (refusal) =>
@@ -692,16 +684,20 @@ export class EndpointLifecycle {
 
   /** Suspends the endpoint if it is active, and resolves to true if it was. Requires the endpoint's mutex. */
   async #suspendActive(endpointId: string): Promise<boolean> {
-    const { metadata, operations, now } = this.#context;
-    const operationId = metadata.transaction(() => {
-      const row = this.#records.row(endpointId);
-      if (row === undefined || row.state !== 'active') return undefined;
-      metadata.update('endpoints', endpointId, { pending_state: 'idle', updated_at: now() });
-      return operations.begin('suspend_compute', refsOf(row));
-    });
-    if (operationId === undefined) return false;
+    const row = this.#records.row(endpointId);
+    if (row?.state !== 'active') return false;
+    const operationId = this.#begin('suspend_compute', row, { pending_state: 'idle', updated_at: this.#context.now() });
     await this.#suspendNow(operationId, endpointId);
     return true;
+  }
+
+  /** Stores the endpoint's pending change together with its operation, and returns the operation's ID. */
+  #begin(kind: 'start_compute' | 'suspend_compute', row: EndpointRow, change: Partial<EndpointRow>): string {
+    const { metadata, operations } = this.#context;
+    return metadata.transaction(() => {
+      metadata.update('endpoints', row.id, change);
+      return operations.begin(kind, refsOf(row));
+    });
   }
 
   /** Returns no column if the jobs cannot be read, so that their time stays unknown. */
