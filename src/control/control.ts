@@ -34,7 +34,7 @@ import { Operations } from './core/operations.ts';
 import { PASSWORD_KEY_FILE_NAME, SecretBox } from './core/secrets.ts';
 import { answerQuestion } from './diff/sql-diff-requests.ts';
 import { ProductionPriority } from './production-priority.ts';
-import { ScheduledJobs } from './scheduled-jobs.ts';
+import { every, ScheduledJobs } from './scheduled-jobs.ts';
 import { recoverJobs } from './job-recovery.ts';
 import { Catalog, prepareRole } from './endpoints/catalog.ts';
 import { type ConnectionParts, connectionUri, ownPlace } from './endpoints/connection-uri.ts';
@@ -43,7 +43,7 @@ import { createEndpoints, type Endpoints } from './endpoints/endpoints.ts';
 import { Follows } from './follow/follows.ts';
 import { DeletedBranches } from './history/deleted-branches.ts';
 import { deleteExpired } from './history/expired-branches.ts';
-import { PinnedMergeBases } from './history/pinned-merge-bases.ts';
+import { pinMergeBases } from './history/pinned-merge-bases.ts';
 import { PastBranches } from './history/past-branches.ts';
 import { PastEndpoints } from './history/past-endpoints.ts';
 import { alignRecoveredShards } from './history/recovered-shards.ts';
@@ -58,6 +58,7 @@ import { QuotaReport } from './quotas/quota-report.ts';
 import { IdleMonitor } from './scaling/idle-monitor.ts';
 import { PrimaryFallback } from './scaling/primary-fallback.ts';
 import { Shards } from './shards/shards.ts';
+import { sweepShards } from './shards/sweep.ts';
 import { SpaceReclaimer } from './space-reclaimer.ts';
 import { fillBranchVersions } from './metadata/branch-versions.ts';
 import { IS_SHARD } from './metadata/conditions.ts';
@@ -70,6 +71,9 @@ import { importAuditFile } from './audit/audit-file.ts';
 import { buildRecorder, recordBuilds, trackOwnBuilds } from './core/pg-builds.ts';
 
 const OWN_BUILDS_INTERVAL_MS = 30_000;
+/** Checking for merge bases to pin once a minute is enough, because retention periods are measured in hours. */
+const MERGE_BASES_INTERVAL_MS = 60_000;
+const SHARD_SWEEP_INTERVAL_MS = 60_000;
 
 export interface ControlOptions {
   /** The metadata database. Closing the control plane does not close it. */
@@ -122,7 +126,6 @@ export class Control implements WakeService {
   readonly mergeRequests = new MergeRequests(this);
   readonly masks = new MaskedBranches(this);
   readonly #idleMonitor: IdleMonitor;
-  #ownBuildsDueMs = 0;
   readonly #reclaimer: SpaceReclaimer;
   readonly #priority: ProductionPriority;
   readonly #pastEndpoints: PastEndpoints;
@@ -155,11 +158,10 @@ export class Control implements WakeService {
     context.computes.onQuestion((id, question, signal) =>
       question.kind === 'nodes' ? this.endpoints.nodes.answer(id) : answerQuestion(this, id, question, signal),
     );
-    const mergeBasePins = new PinnedMergeBases(context, this.branches);
     const recordDueBuilds = buildRecorder(context, OWN_BUILDS_INTERVAL_MS);
     this.dueWork = new ScheduledJobs(context.log, {
       'removal of temporary branches': () => this.branches.temporary.sweep(),
-      'retention of merge bases': () => mergeBasePins.look(),
+      'retention of merge bases': every(MERGE_BASES_INTERVAL_MS, context.now, () => pinMergeBases(this)),
       'removal of deleted projects': () => this.deletedProjects.removeExpired(),
       'removal of deleted branches': () => this.deletedBranches.removeExpired(),
       'deletion of expired snapshots': () => this.snapshots.deleteExpired(),
@@ -174,13 +176,13 @@ export class Control implements WakeService {
       'alignment of recovered shards': () =>
         context.operations.attempt('alignment of recovered shards', 0, () => alignRecoveredShards(this)),
       'recording of builds': () => {
-        if (!context.config.hasStandbys) return;
-        context.operations.inBackground('recording of builds', recordDueBuilds());
-        if (context.now() < this.#ownBuildsDueMs) return;
-        this.#ownBuildsDueMs = context.now() + OWN_BUILDS_INTERVAL_MS;
-        context.operations.inBackground('tracking of own builds', trackOwnBuilds(context));
+        if (context.config.hasStandbys) context.operations.inBackground('recording of builds', recordDueBuilds());
       },
-      'removal of unused shards': () => this.shards.sweep(),
+      'tracking of own builds': every(OWN_BUILDS_INTERVAL_MS, context.now, () => {
+        if (context.config.hasStandbys)
+          context.operations.inBackground('tracking of own builds', trackOwnBuilds(context));
+      }),
+      'removal of unused shards': every(SHARD_SWEEP_INTERVAL_MS, context.now, () => sweepShards(this)),
     });
     this.#reclaimer = new SpaceReclaimer(context, this.branches);
     this.#priority = new ProductionPriority(context, this.endpoints, this.deletedBranches);
@@ -232,7 +234,7 @@ export class Control implements WakeService {
     holdInterruptedCopies(this);
     this.branches.temporary.sweep();
     this.masks.look();
-    this.shards.sweep();
+    sweepShards(this);
     operations.inBackground('recovery of shards', this.shards.monitor.poll());
     for (const row of metadata.all(db.selectFrom('projects').select('id').where('deleted_at', 'is not', null)))
       purgeProject(metadata, row.id);

@@ -33,3 +33,13 @@ export class ScheduledJobs {
     }
   }
 }
+
+/** Returns a scheduled job that runs `work` in its first round, and then at most once per `intervalMs`. */
+export function every(intervalMs: number, now: () => number, work: () => void): () => void {
+  let dueMs = 0;
+  return () => {
+    if (now() < dueMs) return;
+    dueMs = now() + intervalMs;
+    work();
+  };
+}

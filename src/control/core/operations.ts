@@ -182,12 +182,16 @@ export class Operations implements JobRunner {
     this.#inFlight.add(tracked);
   }
 
-  /** Starts a recurring task in the background, unless `what` is running or has failed within `retryMs`. */
+  /**
+   * Starts a recurring task in the background, unless `what` is running or has failed within `retryMs`. `work` can
+   * resolve to false for a failure that need not be logged.
+   */
   attempt(what: string, retryMs: number, work: () => Promise<unknown>): void {
     if (this.#now() < (this.#nextAttemptMs.get(what) ?? 0)) return;
     this.#nextAttemptMs.set(what, Infinity);
-    const done = work().then(() => this.#nextAttemptMs.delete(what));
-    done.catch(() => this.#nextAttemptMs.set(what, this.#now() + retryMs));
+    const postpone = () => this.#nextAttemptMs.set(what, this.#now() + retryMs);
+    const done = work().then((result) => (result === false ? postpone() : this.#nextAttemptMs.delete(what)));
+    done.catch(postpone);
     this.inBackground(what, done);
   }
 

@@ -69,3 +69,25 @@ test('the first state of a schema-only branch is pinned until the branch is dele
   control.deletedBranches.remove(project.id, bare.id);
   assert.deepEqual(await pinnedAfter(MINUTE_MS), []);
 });
+
+test('storage is asked only every half hour about a merge base that it no longer retains', async () => {
+  await using world = new World();
+  const { control, storage } = world;
+  const { project } = await control.projects.create({});
+  const { branch: bare } = await control.schemaBranches.create(project, { init_source: 'schema-only' }, []);
+  const status = await storage.status(bare.timeline_id);
+  let askedCount = 0;
+  storage.status = () => {
+    askedCount++;
+    return Promise.resolve({ ...status, oldestLsn: bare.ancestor_lsn + 1 });
+  };
+  const askedAfter = async (ms: number): Promise<number> => {
+    world.nowMs += ms;
+    control.dueWork.runOnce();
+    await control.operations.idle();
+    return askedCount;
+  };
+  assert.equal(await askedAfter(RETENTION_MS.default), 1);
+  assert.equal(await askedAfter(29 * MINUTE_MS), 1);
+  assert.equal(await askedAfter(MINUTE_MS), 2);
+});

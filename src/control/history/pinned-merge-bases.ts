@@ -5,8 +5,7 @@
  * is the state of a source that its masked branch has, as the base of the next refresh.
  */
 import type { Lsn } from '../../postgres/lsn.ts';
-import type { Branches } from '../branches/branches.ts';
-import type { ControlContext } from '../core/context.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 import type { Metadata } from '../metadata/metadata.ts';
 import { db, lit, type Parameter, prepared, type Query } from '../metadata/query.ts';
 
@@ -136,48 +135,27 @@ function wantedPins(metadata: Metadata, nowMs: number): Base[] {
   ];
 }
 
-/** Checking for merge bases to pin once a minute is enough, because retention periods are measured in hours. */
-const INTERVAL_MS = 60_000;
+/** The delay before another attempt to pin a base, after a failure or if storage no longer retains it. */
 const RETRY_MS = 30 * 60_000;
 
-export class PinnedMergeBases {
-  readonly #context: ControlContext;
-  readonly #branches: Branches;
-  /**
-   * Delays repeated attempts to pin a merge base: maps each unpinned base to the earliest time of the next attempt. An
-   * entry exists while an attempt runs, after one has failed, or if storage no longer retains the base.
-   */
-  readonly #tried = new Map<string, number>();
-  #nextMs = 0;
-
-  constructor(context: ControlContext, branches: Branches) {
-    this.#context = context;
-    this.#branches = branches;
+/** Removes the pins that are no longer needed, and creates the missing ones in the background. */
+export function pinMergeBases(parts: BranchParts): void {
+  const { metadata, operations, now } = parts.context;
+  const retained = metadata.all(db.selectFrom('branches').selectAll().where('kind', '=', lit('merge_base')));
+  const bases = wantedPins(metadata, now());
+  const wanted = new Map(bases.map((base) => [`${base.timeline_id} ${base.lsn}`, base]));
+  for (const branch of retained) {
+    const isWanted = wanted.delete(`${branch.ancestor_timeline_id} ${branch.ancestor_lsn}`);
+    if (!isWanted && branch.state === 'ready') parts.branches.remove(branch, ', an unused merge base,');
   }
+  for (const [key, base] of wanted)
+    operations.attempt(`retention of merge base ${key}`, RETRY_MS, () => pin(parts, base));
+}
 
-  look(): void {
-    const { metadata, operations, now } = this.#context;
-    if (now() < this.#nextMs) return;
-    this.#nextMs = now() + INTERVAL_MS;
-    const retained = metadata.all(db.selectFrom('branches').selectAll().where('kind', '=', lit('merge_base')));
-    const bases = wantedPins(metadata, now());
-    const wanted = new Map(bases.map((base) => [`${base.timeline_id} ${base.lsn}`, base]));
-    for (const branch of retained) {
-      const isWanted = wanted.delete(`${branch.ancestor_timeline_id} ${branch.ancestor_lsn}`);
-      if (!isWanted && branch.state === 'ready') this.#branches.remove(branch, ', an unused merge base,');
-    }
-    for (const key of this.#tried.keys()) if (!wanted.has(key)) this.#tried.delete(key);
-    for (const [key, base] of wanted) {
-      if (now() < (this.#tried.get(key) ?? 0)) continue;
-      this.#tried.set(key, now() + RETRY_MS);
-      operations.inBackground('retention of a merge base', this.#keep(base));
-    }
-  }
-
-  async #keep({ name, timeline_id: timelineId, lsn }: Base): Promise<void> {
-    const { storage, now } = this.#context;
-    if ((await storage.status(timelineId)).oldestLsn > lsn) return;
-    const retained = { name: `base of the next merge of ${name}`, deleted_at: now() };
-    await this.#branches.createAt({ timelineId, lsn }, { ...retained, kind: 'merge_base', holder: null });
-  }
+/** Resolves to false if storage no longer retains the base. */
+async function pin({ context, branches }: BranchParts, { name, timeline_id: timelineId, lsn }: Base): Promise<boolean> {
+  if ((await context.storage.status(timelineId)).oldestLsn > lsn) return false;
+  const retained = { name: `base of the next merge of ${name}`, deleted_at: context.now() };
+  await branches.createAt({ timelineId, lsn }, { ...retained, kind: 'merge_base', holder: null });
+  return true;
 }

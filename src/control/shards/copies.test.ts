@@ -8,6 +8,7 @@ import { StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { restoreBranch } from '../history/restores.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
+import { sweepShards } from './sweep.ts';
 
 const WHOLE = ['s1 0-4096'];
 const HALVES = ['s1 0-2048', 's2 2048-4096'];
@@ -89,7 +90,7 @@ test('a point-in-time branch gets the shard layout of that time while it is reta
   );
 
   world.nowMs += 31 * DAY_MS;
-  shards.sweep();
+  sweepShards(world.control);
   for (const parent of [main, late]) await assert.rejects(rangesAt(parent, times[2]!), fails('history-gone', 'shards'));
 });
 
@@ -123,13 +124,13 @@ test('restoring a sharded branch stops its shards, replaces their endpoints, and
 test('a snapshot includes all shards, and can replace a branch with a different layout', async () => {
   await using world = new World();
   const shop = await shardedShop(world, 's1');
-  const { snapshots, shards, endpoints, operations } = world.control;
+  const { snapshots, endpoints, operations } = world.control;
   const lsn = commit(world, shop.shards()[0]!);
   const { snapshot } = await snapshots.create(shop.project.id, shop.branchId, {});
   commit(world, shop.shards()[0]!);
   await shop.undo('s2');
   world.nowMs += 31 * DAY_MS;
-  shards.sweep();
+  sweepShards(world.control);
   await operations.idle();
 
   const { branch } = await snapshots.restore(shop.project, snapshot.holder!, { finalize_restore: true });

@@ -8,6 +8,7 @@ import { Settings } from '../metadata/settings.ts';
 import { retainedShards, layoutsOf } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { DECLARATION, shardedShop } from '../../../test/harness/sharded-shop.ts';
+import { sweepShards } from './sweep.ts';
 
 const WHOLE = ['s1 0-4096'];
 const HALVES = ['s1 0-2048', 's2 2048-4096'];
@@ -190,7 +191,7 @@ test('undoing a shard split copies pending rows and suspends replicas before the
   assert.deepEqual(shop.ranges(), ['s1 0-2048', 's3 2048-4096']);
   const sweep = async (afterMs: number): Promise<unknown[]> => {
     world.nowMs += afterMs;
-    world.control.shards.sweep();
+    sweepShards(world.control);
     await world.control.operations.idle();
     return [world.storage.timelines.has(shard!.timeline_id), layoutsOf(world.metadata, shop.row().timeline_id).length];
   };
@@ -317,7 +318,7 @@ test('shards are protected, deleted, recovered and purged together with their br
 
     deletedBranches.delete(projectId, shop.branchId);
     await operations.idle();
-    world.control.shards.sweep();
+    sweepShards(world.control);
     assert.equal(world.computes.specs.size, 0);
     await assert.rejects(endpoints.lifecycle.wake(writerId), fails('not-found'));
     deletedBranches.recover(projectId, shop.branchId);

@@ -19,10 +19,8 @@ import {
   withAwakeShard,
 } from './shard-parts.ts';
 import { splitShard } from './split.ts';
-import { sweepShards } from './sweep.ts';
 import { undoShard } from './undo.ts';
 
-const SWEEP_INTERVAL_MS = 60_000;
 const CLEANUP_CONCURRENCY = 4;
 
 const changes = counters('strata_shard_changes_total', 'Splits and undos of shards, by result', ['kind', 'result']);
@@ -35,7 +33,6 @@ export interface LayoutChange extends Switched {
 export class Shards {
   readonly monitor: ShardMonitor;
   readonly #parts: ShardParts;
-  #nextSweepMs = 0;
 
   constructor(parts: ShardParts) {
     this.#parts = parts;
@@ -106,13 +103,6 @@ export class Shards {
     return branches.shardCuts.holding([home], () =>
       work(servingShards(context.metadata, home).map((shard) => shard.timeline_id)),
     );
-  }
-
-  sweep(): void {
-    const { now } = this.#parts.context;
-    if (now() < this.#nextSweepMs) return;
-    this.#nextSweepMs = now() + SWEEP_INTERVAL_MS;
-    sweepShards(this.#parts);
   }
 
   async #change(
