@@ -20,5 +20,5 @@ export async function resizeBuffers(context: CliContext, platform: SelectedPlatf
   if (!isNew) return context.printError(`note: ${advice}`);
   context.printError('restarting the new endpoint with shared buffers for its data');
   const { operations } = await api.request('POST /projects/:project/endpoints/:endpoint/restart', path);
-  for (const operation of operations) await waitFor({ ...platform, project }, operation, context);
+  await waitFor(api, operations, context);
 }

@@ -58,7 +58,7 @@ export function purgeCommand(context: CliContext, ask: () => Ask = terminalAsk):
       }
       const purged = await purge(options.yes ? {} : { confirmed_ids: planned.destroyed.map(({ id }) => id) });
       show(context, options, purged, () => textOf(purged, branch.name, false));
-      for (const operation of purged.operations) await waitFor(scope, operation, context);
+      await waitFor(scope.api, purged.operations, context);
     });
 }
 

@@ -125,7 +125,7 @@ export function resetPasswordCommand(context: CliContext): Command {
         'POST /projects/:project/branches/:branch/roles/:role/reset_password',
         { ...branchParams(target.branch), role: target.roleName, query: { database_name: target.databaseName } },
       );
-      for (const operation of operations) await waitFor(scope, operation, context);
+      await waitFor(scope.api, operations, context);
       show(context, options, { connection_uri: uri }, () => uri!);
     },
   );

@@ -113,7 +113,7 @@ export function updateCommand(context: CliContext): Command {
                 ...params,
                 body: { endpoint: { settings: asked, ...fields } },
               });
-        for (const operation of operations) await waitFor(scope, operation, context);
+        await waitFor(api, operations, context);
         settings = await read();
         if (options.output !== 'json' && changes.some(([name]) => name === 'shared_buffers')) {
           const isRestarted = operations.some(({ action }) => action === 'start_compute');

@@ -151,7 +151,7 @@ function deleteCommand(context: CliContext, ask: () => Ask): Command {
         project: scope.project.id,
         endpoint: id,
       });
-      for (const operation of operations) await waitFor(scope, operation, context);
+      await waitFor(scope.api, operations, context);
       show(context, options, endpoint, () => `deleted endpoint ${id}`);
     });
 }
@@ -176,7 +176,7 @@ function changeCommand(context: CliContext, verb: 'start' | 'suspend', descripti
       const endpoint = await findEndpoint(scope, wanted);
       const params = { project: project.id, endpoint: endpoint.id };
       const { operations } = await api.request(`POST /projects/:project/endpoints/:endpoint/${verb}`, params);
-      for (const operation of operations) await waitFor(scope, operation, context);
+      await waitFor(api, operations, context);
       const changed = (await api.request('GET /projects/:project/endpoints/:endpoint', params)).endpoint;
       show(context, options, changed, () => {
         return operations.length === 0

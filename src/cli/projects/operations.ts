@@ -1,12 +1,12 @@
 /** `strata operations`: lists operations, and cancels long jobs. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
+import { firstFailure } from '../../api/client/operation-polling.ts';
 import { describeBranch, describeStatus, isRunning } from '../../api/v2/client-helpers.ts';
 import type { Operation } from '../../api/v2/operations.ts';
 import {
   type CliContext,
   type ProjectOptions,
-  type ProjectScope,
   type CommonOptions,
   openPlatform,
   openProject,
@@ -15,6 +15,7 @@ import {
   show,
 } from '../client/context.ts';
 import { listBranches } from '../client/entities.ts';
+import type { PlatformClient } from '../client/platform.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatAgo, formatDuration, formatTable } from '../../base/format.ts';
 
@@ -97,20 +98,19 @@ function unlessNotFound(error: unknown): undefined {
   if (!(error instanceof CliError) || error.code !== 'NOT_FOUND') throw error;
 }
 
-/**
- * Polls until the operation finishes, and rejects if it fails. There is no timeout here, because the operation's steps
- * have their own.
- */
-export async function waitFor(scope: ProjectScope, operation: Operation, context: CliContext): Promise<void> {
-  for (let noticeMs = context.now() + NOTICE_INTERVAL_MS; ; await sleep(POLL_INTERVAL_MS)) {
-    const { operation: now } = await scope.api.request('GET /projects/:project/operations/:operation', {
-      project: scope.project.id,
-      operation: operation.id,
-    });
-    if (now.status === 'finished') return;
-    if (!isRunning(now)) throw new CliError(now.error ?? `operation ${operation.id} failed`);
-    if (context.now() < noticeMs) continue;
-    scope.api.onProgress(`operation ${operation.id} is still ${now.status}`);
-    noticeMs = context.now() + NOTICE_INTERVAL_MS;
-  }
+/** Polls until the operations have finished, and rejects if one fails. */
+export async function waitFor(
+  api: PlatformClient,
+  operations: readonly Operation[],
+  context: CliContext,
+): Promise<void> {
+  let noticeMs = context.now() + NOTICE_INTERVAL_MS;
+  const failed = await firstFailure(api, operations, ({ id, status }) => {
+    if (context.now() >= noticeMs) {
+      api.onProgress(`operation ${id} is still ${status}`);
+      noticeMs = context.now() + NOTICE_INTERVAL_MS;
+    }
+    return sleep(POLL_INTERVAL_MS);
+  });
+  if (failed !== undefined) throw new CliError(failed.error ?? `operation ${failed.id} failed`);
 }

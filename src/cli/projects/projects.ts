@@ -326,7 +326,7 @@ export async function restartActive(scope: ProjectScope, context: CliContext): P
       project: project.id,
       endpoint: id,
     });
-    for (const operation of operations) await waitFor(scope, operation, context);
+    await waitFor(api, operations, context);
   }
 }
 

@@ -93,7 +93,7 @@ export function rolesCommand(context: CliContext, ask: () => Ask = terminalAsk):
         role: wanted ?? target!.roleName,
         query: { database_name: target?.databaseName },
       });
-      for (const operation of operations) await waitFor(scope, operation, context);
+      await waitFor(scope.api, operations, context);
       show(context, options, { ...role, connection_uri: uri }, () => describe(role, uri));
     });
 

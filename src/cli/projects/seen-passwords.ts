@@ -90,13 +90,12 @@ async function resetAll(
 }
 
 async function resetPassword(context: CliContext, api: PlatformClient, seen: SeenPassword): Promise<void> {
-  const { project } = await api.request('GET /projects/:project', { project: seen.project_id });
   const { operations } = await api.request('POST /projects/:project/branches/:branch/roles/:role/reset_password', {
-    project: project.id,
+    project: seen.project_id,
     branch: seen.branch_id,
     role: seen.role_name,
   });
-  for (const operation of operations) await waitFor({ api, project }, operation, context);
+  await waitFor(api, operations, context);
 }
 
 function outcomeOf(rotated: readonly SeenPassword[]): string {

@@ -1,5 +1,6 @@
 /** Shows the progress of running jobs whose duration depends on the data, and cancels them. */
 import { useMutation } from '@tanstack/preact-query';
+import { firstFailure } from '../../api/client/operation-polling.ts';
 import { JOB_KINDS, type JobKind, type JobTraits } from '../../api/jobs/job-kinds.ts';
 import { describeStatus, isRunning } from '../../api/v2/client-helpers.ts';
 import type { Operation } from '../../api/v2/operations.ts';
@@ -21,16 +22,8 @@ export function isLongJob(operation: Operation): boolean {
 
 /** Polls until the operations have finished, and rejects if one fails. */
 export async function waitForOperations(operations: readonly Operation[]): Promise<void> {
-  for (let operation of operations) {
-    while (operation.status !== 'finished') {
-      if (operation.status === 'failed') throw new Error(operation.error ?? `operation ${operation.id} failed`);
-      await new Promise((resolve) => setTimeout(resolve, POLL_INTERVAL_MS));
-      ({ operation } = await api.request('GET /projects/:project/operations/:operation', {
-        project: operation.project_id,
-        operation: operation.id,
-      }));
-    }
-  }
+  const failed = await firstFailure(api, operations, () => new Promise((wake) => setTimeout(wake, POLL_INTERVAL_MS)));
+  if (failed !== undefined) throw new Error(failed.error ?? `operation ${failed.id} failed`);
 }
 
 export function RunningJobs({ matches }: { readonly matches: (job: Operation) => boolean }) {

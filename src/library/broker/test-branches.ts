@@ -4,6 +4,7 @@
  */
 import type { Principal } from '../../api/access/policy.ts';
 import { lookUpBranchOrDefault } from '../../api/client/lookup.ts';
+import { firstFailure } from '../../api/client/operation-polling.ts';
 import type { Branch, BranchCreated } from '../../api/v2/branches.ts';
 import type { RowDifference } from '../../api/v2/diffs.ts';
 import type { Operation } from '../../api/v2/operations.ts';
@@ -292,16 +293,7 @@ export class TestBranches {
    * duration.
    */
   async #finished({ operations }: Change): Promise<void> {
-    for (let operation of operations) {
-      while (operation.status !== 'finished') {
-        if (operation.status === 'failed')
-          throw new StrataError('unavailable', `${operation.action} failed: ${operation.error}`);
-        await sleep(OPERATION_POLL_MS);
-        ({ operation } = await this.#api.request('GET /projects/:project/operations/:operation', {
-          project: this.#projectId,
-          operation: operation.id,
-        }));
-      }
-    }
+    const failed = await firstFailure(this.#api, operations, () => sleep(OPERATION_POLL_MS));
+    if (failed !== undefined) throw new StrataError('unavailable', `${failed.action} failed: ${failed.error}`);
   }
 }
