@@ -263,6 +263,7 @@ export const branchRoutes = {
     action: 'branch.manage',
     operation: null,
     body: object({ branch: updateRequest }, ['branch']),
+    checksSpelling: true,
     response: branchUpdated,
   },
   'DELETE /projects/:project/branches/:branch': {
@@ -285,6 +286,7 @@ export const branchRoutes = {
     action: 'branch.manage',
     operation: 'restore',
     body: restoreRequest,
+    checksSpelling: true,
     response: branchRestored,
   },
   'POST /projects/:project/branches/:branch/reset_schema': {
@@ -320,6 +322,7 @@ export const branchRoutes = {
     operation: 'upgrade',
     summary: 'Move the branch in place to a later Postgres major or another build, and keep its state as a branch.',
     body: upgradeRequest,
+    checksSpelling: true,
     response: branchUpgraded,
   },
   'GET /projects/:project/branches/:branch/point': {

@@ -30,6 +30,7 @@ export const databaseRoutes = {
     action: 'branch.manage',
     operation: 'change_catalog',
     body: object({ database: object(requestFields, ['name', 'owner_name']) }, ['database']),
+    checksSpelling: true,
     status: 201,
     response: databaseChanged,
   },
@@ -41,6 +42,7 @@ export const databaseRoutes = {
     action: 'branch.manage',
     operation: 'change_catalog',
     body: object({ database: object(requestFields, []) }, ['database']),
+    checksSpelling: true,
     response: databaseChanged,
   },
   'DELETE /projects/:project/branches/:branch/databases/:database': {

@@ -33,6 +33,7 @@ export const roleRoutes = {
     action: 'branch.manage',
     operation: 'change_catalog',
     body: object({ role: object({ name: identifier, no_login: flag }, ['name']) }, ['role']),
+    checksSpelling: true,
     status: 201,
     response: roleChanged,
   },

@@ -18,6 +18,8 @@ export interface Route {
   readonly summary?: string;
   readonly query?: TSchema;
   readonly body?: TSchema;
+  /** Rejects an unknown field of the body that looks like a misspelt or misplaced field of its schema. */
+  readonly checksSpelling?: true;
   /** The body is `application/octet-stream` instead of JSON. */
   readonly hasBinaryBody?: true;
   /** The HTTP status code of the route's successful response; 200 by default. */

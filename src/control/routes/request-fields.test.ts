@@ -1,5 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { Api } from '../../../test/clients/control-api.ts';
 import { StrataError } from '../../base/errors.ts';
 import * as fields from './request-fields.ts';
 
@@ -112,4 +113,22 @@ test('an unknown field is ignored, but a misspelt or misplaced known field is re
     { endpoint: { suspend_timeout_second: 1 } },
     endpointUpdateFields,
   );
+});
+
+test('a route suggests the fields of its schema for misspelt ones, and ignores other unknown fields', async () => {
+  await using api = new Api();
+  const { project, branch } = await api.world.control.projects.create({});
+  const path = `/projects/${project.id}/branches/${branch.id}`;
+  const misspelt = (meant: string, method: 'POST' | 'PATCH', at: string, body: object) =>
+    api.refused(400, [`did you mean ${meant}?`], method, at, body);
+  await misspelt('branch.expires_at', 'PATCH', path, { branch: { expiresAt: null } });
+  await misspelt('source_lsn', 'POST', `${path}/restore`, { source_branch_id: branch.id, sourceLsn: '0/1' });
+  await misspelt('pg_build', 'POST', `${path}/upgrade`, { pg_version: 18, pgBuild: 'npm' });
+  await misspelt('accept_replaced', 'POST', `${path}/refresh`, { accept_replace: true });
+  await misspelt('role.no_login', 'POST', `${path}/roles`, { role: { name: 'app' }, no_login: true });
+  const database = { name: 'shop', owner_name: 'app' };
+  await misspelt('database.name', 'POST', `${path}/databases`, { database, name: 'shop' });
+  await misspelt('database.owner_name', 'PATCH', `${path}/databases/shop`, { database: { ownerName: 'app' } });
+  await misspelt('sandbox.max_branches', 'POST', '/api_keys', { key_name: 'agent', max_branches: 3 });
+  await api.ok(200, 'PATCH', path, { branch: { colour: 'blue' } });
 });

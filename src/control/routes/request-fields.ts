@@ -7,7 +7,9 @@
  * docs/reference/api.md has the same information for users.
  */
 import { isDeepStrictEqual } from 'node:util';
+import type { TSchema } from 'typebox';
 import { QUOTA_FIELDS } from '../../api/settings/quotas.ts';
+import { branchCreateBody } from '../../api/v2/branches.ts';
 import { StrataError } from '../../base/errors.ts';
 
 export interface Fields {
@@ -70,15 +72,11 @@ const projectChanges = {
 } as const;
 
 const endpointFields = {
-  type: 'served',
-  name: 'served',
+  ...fieldsOf(branchCreateBody.properties.endpoints.items),
   settings: endpointSettings,
-  ...computeSize,
   provisioner,
-  suspend_timeout_seconds: 'served',
   pooler_enabled: only([false], 'every endpoint has a connection pooler; use the pooled connection string'),
   pooler_mode: only(['transaction'], LEAVE_OUT),
-  disabled: 'served',
   passwordless_access: only([false], 'clients must authenticate with a password'),
 } as const;
 
@@ -109,50 +107,15 @@ export const projectUpdateFields: Fields = {
 };
 
 export const branchCreateFields: Fields = {
-  branch: {
-    parent_id: 'served',
-    name: 'served',
-    parent_lsn: 'served',
-    parent_timestamp: 'served',
-    protected: 'served',
-    restricted: 'served',
-    open: 'served',
-    temporary: 'served',
-    archived: 'served',
-    init_source: 'served',
-    expires_at: 'served',
-    disjoint_sequences: 'served',
-    ids_apart: 'served',
-    pg_version: 'served',
-    upgrade_method: 'served',
-  },
+  branch: fieldsOf(branchCreateBody.properties.branch),
   endpoints: endpointFields,
   annotation_value: 'served',
-};
-
-export const branchUpdateFields: Fields = {
-  branch: { name: 'served', protected: 'served', restricted: 'served', expires_at: 'served' },
-};
-
-export const restoreFields: Fields = {
-  source_branch_id: 'served',
-  source_lsn: 'served',
-  source_timestamp: 'served',
-  open: 'served',
-  preserve_under_name: 'served',
 };
 
 export const schemaResetFields: Fields = {
   source_branch_id: 'served',
   source_lsn: fixed('a reset copies the current schema'),
   source_timestamp: fixed('a reset copies the current schema'),
-  preserve_under_name: 'served',
-};
-
-export const upgradeFields: Fields = {
-  pg_version: 'served',
-  pg_build: 'served',
-  upgrade_method: 'served',
   preserve_under_name: 'served',
 };
 
@@ -163,8 +126,13 @@ export const endpointUpdateFields: Fields = {
   endpoint: { branch_id: 'served', ...endpointFields, type: fixed('create an endpoint of that type') },
 };
 
-export const roleCreateFields: Fields = { role: { name: 'served', no_login: 'served' } };
-export const databaseFields: Fields = { database: { name: 'served', owner_name: 'served' } };
+/** Returns the fields that an object's schema describes, at any depth. They all count as served. */
+export function fieldsOf(schema: TSchema): Fields {
+  const { properties } = schema as { readonly properties: Readonly<Record<string, TSchema>> };
+  return Object.fromEntries(
+    Object.entries(properties).map(([name, field]) => [name, 'properties' in field ? fieldsOf(field) : 'served']),
+  );
+}
 
 /**
  * Rejects a request body that asks for something that Strata does not support, naming the first such field. For an

@@ -14,6 +14,7 @@ import {
 } from '../../api/v2/routes.ts';
 import type { Control } from '../control.ts';
 import { type Answers, answersOf } from './answers.ts';
+import { fieldsOf, rejectUnsupportedFields } from './request-fields.ts';
 
 type Request<Name extends RouteName> = FastifyRequest & {
   readonly params: ParamsOf<Name>;
@@ -44,7 +45,7 @@ export function apiOf(server: FastifyInstance, control: Control): ApiScope {
 
 function serve<Name extends RouteName>(server: FastifyInstance, name: Name, handler: NoInfer<Handler<Name>>): void {
   const [method, url] = name.split(' ') as [string, string];
-  const { action, operation = null, query, body, status = 200 }: Route = ROUTES[name];
+  const { action, operation = null, query, body, checksSpelling, status = 200 }: Route = ROUTES[name];
   server.route({
     method,
     url,
@@ -53,6 +54,7 @@ function serve<Name extends RouteName>(server: FastifyInstance, name: Name, hand
     // fields.
     schema: { ...(query === undefined ? {} : { querystring: query }), ...(body === undefined ? {} : { body }) },
     handler: (request, reply) => {
+      if (checksSpelling) rejectUnsupportedFields(request.body, fieldsOf(body!));
       // Use the access from before the handler, because a long request gets a new one periodically.
       const { access } = request;
       const result = handler(request as Request<Name>, reply.code(status));

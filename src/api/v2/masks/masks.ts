@@ -216,6 +216,7 @@ export const maskRoutes = {
         reread_reference: described(flag, 'Read the current state of the reference that the rules name'),
       }),
     ),
+    checksSpelling: true,
     response: record({ masking, run, operations }),
   },
   'POST /projects/:project/branches/:branch/masks/compare': {

@@ -4,7 +4,7 @@
  */
 import { readQuota } from '../../../api/settings/quotas.ts';
 import type { ApiKey } from '../../../api/v2/accounts.ts';
-import type { BodyOf } from '../../../api/v2/routes.ts';
+import { type BodyOf, ROUTES } from '../../../api/v2/routes.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { Access } from '../access.ts';
 import { passwordsOfKey, recordAllPasswords } from '../seen-passwords.ts';
@@ -17,7 +17,7 @@ import type { ApiKeyRow, Metadata } from '../../metadata/metadata.ts';
 import { changeQuota, keyHolder, quotaOf } from '../../quotas/quota-records.ts';
 import { requireClusterVersion } from '../../metadata/settings.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
-import { rejectUnsupportedFields } from '../../routes/request-fields.ts';
+import { type Fields, fieldsOf, rejectUnsupportedFields } from '../../routes/request-fields.ts';
 import { assertOrganization } from '../../users/routes/user-routes.ts';
 
 const ID = /^[1-9]\d{0,14}$/;
@@ -27,19 +27,11 @@ const SANDBOX_DEFAULTS = { max_branches: 20, branch_ttl_seconds: 7 * 24 * 60 * 6
  * ignore those limits.
  */
 const LIMITS_CLUSTER_VERSION = 8;
-const KEY_FIELDS = {
-  key_name: 'served',
-  scope: 'served',
-  project_id: 'served',
-  expires_at: 'served',
-  sandbox: {
-    branch_id: 'served',
-    max_branches: 'served',
-    branch_ttl_seconds: 'served',
-    outbound_connections: 'served',
-    quota: 'served',
-  },
-} as const;
+const { body: KEY_BODY } = ROUTES['POST /api_keys'];
+const KEY_FIELDS: Fields = {
+  ...fieldsOf(KEY_BODY),
+  sandbox: { ...fieldsOf(KEY_BODY.properties.sandbox), quota: 'served' },
+};
 
 /** The organization's API key routes serve the same keys as the user's, because there is only one organization. */
 export function registerApiKeys({ serve, control }: ApiScope): void {

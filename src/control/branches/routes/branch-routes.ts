@@ -10,12 +10,7 @@ import { sizeLimits } from '../../endpoints/compute-size.ts';
 import { assertSizeAllowed } from '../../quotas/compute-quotas.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
 import { sourceWarnings } from '../../follow/deviations.ts';
-import {
-  rejectUnsupportedFields,
-  withFormerNames,
-  branchCreateFields,
-  branchUpdateFields,
-} from '../../routes/request-fields.ts';
+import { rejectUnsupportedFields, withFormerNames, branchCreateFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
@@ -153,9 +148,7 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
     return shapes.branchChanges(await branchChanges(context, branches, project, branch, request.query));
   });
 
-  serve('PATCH /projects/:project/branches/:branch', async (request) => {
-    rejectUnsupportedFields(request.body, branchUpdateFields);
-    const { access, params, body } = request;
+  serve('PATCH /projects/:project/branches/:branch', async ({ params, body, access }) => {
     const row = branches.get(params.project, params.branch);
     const { protected: isProtected = row.protected === 1, expires_at: expiresAt } = body.branch;
     if (isProtected !== (row.protected === 1)) access.requireOnBranch('branch.protect', params.project, row.id);

@@ -5,7 +5,6 @@
 import type { DatabaseChange, RoleChange } from '../catalog-changes.ts';
 import type { Control } from '../../control.ts';
 import { remoteHostOf } from '../../routes/answers.ts';
-import { rejectUnsupportedFields, databaseFields, roleCreateFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 
@@ -20,10 +19,9 @@ export function registerRoles({ serve, show, control }: ApiScope): void {
     roles: catalog.roles(await branchId(control, params)).map((row) => shapes.role(row)),
   }));
 
-  serve('POST /projects/:project/branches/:branch/roles', async ({ params, body }) => {
-    rejectUnsupportedFields(body, roleCreateFields);
-    return changed(await catalogChanges.createRole(params.project, params.branch, body.role));
-  });
+  serve('POST /projects/:project/branches/:branch/roles', async ({ params, body }) =>
+    changed(await catalogChanges.createRole(params.project, params.branch, body.role)),
+  );
 
   serve('GET /projects/:project/branches/:branch/roles/:role', async ({ params }) => ({
     role: shapes.role(catalog.role(await branchId(control, params), params.role)),
@@ -71,17 +69,15 @@ export function registerDatabases({ serve, show, control }: ApiScope): void {
     databases: catalog.databases(await branchId(control, params)).map(shapes.database),
   }));
 
-  serve('POST /projects/:project/branches/:branch/databases', async ({ params, body }) => {
-    rejectUnsupportedFields(body, databaseFields);
-    return changed(await catalogChanges.createDatabase(params.project, params.branch, body.database));
-  });
+  serve('POST /projects/:project/branches/:branch/databases', async ({ params, body }) =>
+    changed(await catalogChanges.createDatabase(params.project, params.branch, body.database)),
+  );
 
   serve('GET /projects/:project/branches/:branch/databases/:database', async ({ params }) => ({
     database: shapes.database(catalog.database(await branchId(control, params), params.database)),
   }));
 
   serve('PATCH /projects/:project/branches/:branch/databases/:database', async ({ params, body }) => {
-    rejectUnsupportedFields(body, databaseFields);
     const { project, branch, database } = params;
     return changed(await catalogChanges.updateDatabase(project, branch, database, body.database));
   });

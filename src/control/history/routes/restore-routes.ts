@@ -2,7 +2,7 @@
 import { StrataError } from '../../../base/errors.ts';
 import { sourceWarnings } from '../../follow/deviations.ts';
 import { resetSchema, schemaSourceOf } from '../schema-resets.ts';
-import { rejectUnsupportedFields, restoreFields, schemaResetFields } from '../../routes/request-fields.ts';
+import { rejectUnsupportedFields, schemaResetFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import { restoreBranch } from '../restores.ts';
 
@@ -19,7 +19,6 @@ export function registerRestores({ serve, show, control }: ApiScope): void {
   });
 
   serve('POST /projects/:project/branches/:branch/restore', async (request) => {
-    rejectUnsupportedFields(request.body, restoreFields);
     const { project, branch } = request.params;
     request.access.requireOnBranch('branch.copy', project, request.body.source_branch_id);
     if (request.body.open === true) branches.restrictedRows.keepOpen(request.access, branches.get(project, branch));

@@ -112,12 +112,6 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
 
   serve('POST /projects/:project/branches/:branch/refresh', async (request) => {
     const { params, access } = request;
-    rejectUnsupportedFields(request.body, {
-      rules: 'served',
-      full: 'served',
-      accept_replaced: 'served',
-      reread_reference: 'served',
-    });
     const masked = masks.refreshable(params.project, params.branch);
     const { rules: document, full: isFull, accept_replaced: acceptsReplaced } = request.body ?? {};
     const rereads = request.body?.reread_reference === true;

@@ -1,5 +1,4 @@
 /** The routes of a major upgrade in place. They are not in Neon's API. */
-import { rejectUnsupportedFields, upgradeFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 
 export function registerUpgrades({ serve, show, control: { branches, upgrades } }: ApiScope): void {
@@ -10,7 +9,6 @@ export function registerUpgrades({ serve, show, control: { branches, upgrades } 
   });
 
   serve('POST /projects/:project/branches/:branch/upgrade', async ({ params, body }) => {
-    rejectUnsupportedFields(body, upgradeFields);
     const upgraded = await upgrades.inPlace(branches.ready(params.project, params.branch), body);
     return { ...show.change(upgraded), backup: show.branch(upgraded.backup), upgrade: upgraded.upgrade };
   });
