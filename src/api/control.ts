@@ -16,7 +16,7 @@ import type { SourceState } from './follow/source-state.ts';
 import type { CommitReader } from './history/commits.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { PgSettings } from './settings/endpoint-settings.ts';
-import type { RebuildCorruption } from './files/rebuilt-wal.ts';
+import type { PlannedRebuild } from './files/rebuilt-wal.ts';
 import type { CommitPoint } from './row-comparison.ts';
 import type {
   ChangesPage,
@@ -35,6 +35,7 @@ import type { RunningCompute } from './wake.ts';
 import type { TimelineTokens } from '../base/trust/credentials.ts';
 import type { PgBuildName } from './settings/pg-builds.ts';
 import type { TimelineUpgrades } from './upgrade/timelines.ts';
+import type { SafekeeperList } from './v2/safekeepers.ts';
 
 /** A point in history: the state of a timeline with every record that ends at or before `lsn`. */
 export interface BranchPoint {
@@ -571,39 +572,6 @@ export const MEMORY_REASON = 'the host ran short of memory';
 
 export type ComputeExitListener = (endpointId: string, reason: string) => void;
 
-/** Lists the safekeepers, and how far each one's WAL lags behind the others. */
-export interface SafekeeperListing {
-  /** The version of the configuration that lists the member safekeepers. */
-  readonly version: number;
-  readonly safekeepers: readonly {
-    readonly id: number;
-    /**
-     * The number of the safekeeper's group. Each project's WAL is stored on one group. Present only in a multi-host
-     * cluster.
-     */
-    readonly group?: number;
-    readonly address: string;
-    readonly state: 'up' | 'down';
-    readonly role: 'member' | 'joining' | 'leaving';
-    readonly timelineCount: number;
-    /** The number of timelines that this safekeeper lacks, or for which it has less WAL than another safekeeper. */
-    readonly behindCount: number;
-    readonly behindBytes: number;
-  }[];
-  /** The change to the set of safekeepers that is in progress, if any. */
-  readonly change?: {
-    readonly members: readonly number[];
-    readonly movedTimelines: number;
-    /**
-     * The number of timelines that the membership change must move to the new set of safekeepers, or 0 if it is not
-     * known yet.
-     */
-    readonly timelineCount: number;
-    /** The error that is blocking the safekeeper membership change. */
-    readonly lastError?: string;
-  };
-}
-
 export type SafekeeperChange =
   | { readonly kind: 'add'; readonly count: number }
   | { readonly kind: 'remove'; readonly ids: readonly number[] }
@@ -616,33 +584,13 @@ export type SafekeeperChange =
  */
 export interface SafekeeperRebuild {
   readonly isDone: boolean;
-  readonly logs: readonly {
-    readonly timelineId: string;
-    /** The rebuild of a timeline's lost WAL preserves all WAL before this LSN. */
-    readonly keptLsn: Lsn;
-    /** The time of the last commit that the WAL rebuild preserves, if known. */
-    readonly lastCommitMs: number | undefined;
-    /**
-     * The highest LSN up to which commits may have been acknowledged, judging by the pageserver and the remaining
-     * safekeepers. WAL between `keptLsn` and this LSN is lost.
-     */
-    readonly heardLsn: Lsn | undefined;
-    /**
-     * Where the lost WAL is copied from during the rebuild. It is the surviving copy that has the most of the
-     * timeline's WAL.
-     */
-    readonly source: string;
-    /** The safekeepers that receive the rebuilt WAL. */
-    readonly safekeepers: readonly number[];
-    /** The corrupt WAL that the rebuild found, and how each case is handled. */
-    readonly damage?: readonly RebuildCorruption[];
-  }[];
+  readonly logs: readonly PlannedRebuild[];
   /** The timelines whose lost WAL cannot be rebuilt for now. */
   readonly failed: readonly { readonly timelineId: string; readonly reason: string }[];
 }
 
 export interface SafekeeperAdmin {
-  list(): Promise<SafekeeperListing>;
+  list(): Promise<SafekeeperList>;
   /**
    * Begins a membership change, and returns the IDs of the resulting members. Throws `conflict` if another change is in
    * progress, and `bad-request` for an invalid one.

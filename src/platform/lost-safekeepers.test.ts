@@ -1,7 +1,7 @@
 /** Tests when `strata safekeepers rebuild` allows an operator to give up unreachable safekeepers and their WAL. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import type { SafekeeperListing } from '../api/control.ts';
+import type { SafekeeperList } from '../api/v2/safekeepers.ts';
 import type { ListedTimeline } from '../api/pageserver.ts';
 import { createLog } from '../base/log.ts';
 import { type LostSafekeepersWorld, rebuildWithout } from './lost-safekeepers.ts';
@@ -18,18 +18,18 @@ const PLAN = {
  * Fakes three safekeepers and two timelines. `silent` lists the unreachable safekeepers. `lostIds` lists the timelines
  * whose WAL is lost if those safekeepers are abandoned.
  */
-function world(silent: readonly number[], lostIds: readonly string[], more: Partial<SafekeeperListing> = {}) {
+function world(silent: readonly number[], lostIds: readonly string[], more: Partial<SafekeeperList> = {}) {
   const told: string[] = [];
-  const listing: SafekeeperListing = {
+  const listing: SafekeeperList = {
     version: 1,
     safekeepers: [1, 2, 3].map((id) => ({
       id,
       address: '',
       state: silent.includes(id) ? 'down' : 'up',
       role: 'member',
-      timelineCount: 0,
-      behindCount: 0,
-      behindBytes: 0,
+      timeline_count: 0,
+      behind_count: 0,
+      behind_bytes: 0,
     })),
     ...more,
   };
@@ -62,7 +62,7 @@ test('abandoning safekeepers is refused if no WAL is lost or the wrong ones are 
     lostIds: readonly string[],
     code: string,
     message: RegExp,
-    more: Partial<SafekeeperListing> = {},
+    more: Partial<SafekeeperList> = {},
   ): Promise<void> => {
     const { told, lostSafekeepers } = world(silent, lostIds, more);
     await assert.rejects(rebuildWithout(lostSafekeepers, ids, true), { code, message });
@@ -78,7 +78,7 @@ test('abandoning safekeepers is refused if no WAL is lost or the wrong ones are 
     'conflict',
     /safekeepers 1, 3 are a majority and have the WAL of every branch.* replace 2/,
   );
-  const change = { members: [1, 2, 4], movedTimelines: 0, timelineCount: 0 };
+  const change = { members: [1, 2, 4], moved_timelines: 0, timeline_count: 0 };
   await refused([1, 2], [1, 2], ['a'], 'conflict', /safekeeper membership change is in progress/, { change });
 });
 

@@ -13,9 +13,10 @@
  * surviving copy is corrupt, and the command then rebuilds it and accepts the data loss. A rebuild always preserves at
  * least the WAL that the command's preview reported.
  */
-import type { SafekeeperListing, SafekeeperRebuild } from '../api/control.ts';
+import type { SafekeeperRebuild } from '../api/control.ts';
 import type { PageserverClient } from '../api/pageserver.ts';
-import type { RebuiltLog } from '../api/files/rebuilt-wal.ts';
+import type { PlannedRebuild, RebuiltLog } from '../api/files/rebuilt-wal.ts';
+import type { SafekeeperList } from '../api/v2/safekeepers.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import type { LogRebuild } from '../orchestration/quorum/log-rebuild.ts';
@@ -28,8 +29,6 @@ export interface LostSafekeepersWorld {
   readonly onRebuilt: (rebuilt: RebuiltLog) => void;
   readonly log: Logger;
 }
-
-type Log = SafekeeperRebuild['logs'][number];
 
 /**
  * Abandons the safekeepers `ids` and rebuilds the lost WAL. Without `acceptsLoss`, only reports what would happen.
@@ -62,7 +61,7 @@ export async function rebuildWithout(
       await world.safekeepers.abandon(ids);
     }
     const plans = new Map(planned.logs.map((log) => [log.timelineId, log]));
-    const done = await each(timelines, async (timelineId): Promise<Log | undefined> => {
+    const done = await each(timelines, async (timelineId): Promise<PlannedRebuild | undefined> => {
       const plan = plans.get(timelineId);
       const rebuilt = await world.rebuild.rebuild(timelineId, plan?.keptLsn);
       if (rebuilt === undefined) return undefined;
@@ -77,7 +76,7 @@ export async function rebuildWithout(
  * Throws unless `ids`, the safekeepers to abandon, are exactly the unreachable ones. An unreachable safekeeper that was
  * not abandoned could return later, with more WAL than the rebuild preserved.
  */
-function assertUnreachable({ safekeepers, change }: SafekeeperListing, ids: readonly number[]): void {
+function assertUnreachable({ safekeepers, change }: SafekeeperList, ids: readonly number[]): void {
   if (change !== undefined) {
     throw new StrataError(
       'conflict',
@@ -110,9 +109,9 @@ function assertUnreachable({ safekeepers, change }: SafekeeperListing, ids: read
 
 async function each(
   timelineIds: readonly string[],
-  work: (timelineId: string) => Promise<Log | undefined>,
+  work: (timelineId: string) => Promise<PlannedRebuild | undefined>,
 ): Promise<Pick<SafekeeperRebuild, 'logs' | 'failed'>> {
-  const logs: Log[] = [];
+  const logs: PlannedRebuild[] = [];
   const failed: { timelineId: string; reason: string }[] = [];
   for (const timelineId of timelineIds) {
     try {

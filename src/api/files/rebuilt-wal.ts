@@ -29,6 +29,15 @@ export interface RebuiltLog {
   readonly damage?: readonly RebuildCorruption[];
 }
 
+/** A preview of a rebuild of lost WAL, including the LSN up to which WAL would be preserved. */
+export interface PlannedRebuild extends Omit<RebuiltLog, 'atMs'> {
+  /**
+   * The highest LSN that may have been committed: the greater of `lostLsn` and the last commit LSN reported to the
+   * pageserver. The rebuild loses the WAL between `keptLsn` and this LSN.
+   */
+  readonly heardLsn: Lsn | undefined;
+}
+
 /** A corrupt record that was found while a timeline's lost WAL was being rebuilt from the surviving copies. */
 export interface RebuildCorruption {
   /** Where the corrupt copy of the WAL was found: on a safekeeper, or in the object store. */

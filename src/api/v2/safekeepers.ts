@@ -4,8 +4,10 @@ import { enumOf, exactObject, list, oneOf, orNull, record } from './json-schema.
 import type { RouteTable } from './route.ts';
 import { bytes, count, flag, lsn, text, time, timelineId } from './values.ts';
 
+/** Lists the safekeepers, and how far each one's WAL lags behind the others. */
 const safekeeperList = record(
   {
+    /** The version of the configuration that lists the member safekeepers. */
     version: count,
     safekeepers: list(
       record(
@@ -15,13 +17,19 @@ const safekeeperList = record(
           state: enumOf('up', 'down'),
           role: enumOf('member', 'joining', 'leaving'),
           timeline_count: count,
+          /** The number of timelines that this safekeeper lacks, or for which it has less WAL than another one. */
           behind_count: count,
           behind_bytes: bytes,
         },
+        /** The number of the safekeeper's group, in a cluster. Each project's WAL is stored on one group. */
         { group: count },
       ),
     ),
   },
+  /**
+   * The membership change in progress, if any. `timeline_count` is the number of timelines that it must move, or 0 if
+   * that is not known yet. `last_error` is the error that is blocking it.
+   */
   { change: record({ members: list(count), moved_timelines: count, timeline_count: count }, { last_error: text }) },
 );
 export type SafekeeperList = Static<typeof safekeeperList>;

@@ -1,5 +1,6 @@
 /** The groups of safekeepers of a cluster, and the spares that they share. A group is never removed. */
-import type { SafekeeperChange, SafekeeperListing } from '../../api/control.ts';
+import type { SafekeeperChange } from '../../api/control.ts';
+import type { SafekeeperList } from '../../api/v2/safekeepers.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Configuration } from '../../consensus/configuration.ts';
 import { Settings } from '../../control/metadata/settings.ts';
@@ -55,7 +56,7 @@ export class ClusterSafekeepers {
    * Lists the safekeepers of all groups together. The version is the sum of the groups' configuration versions. If
    * several groups are changing membership, only the first change is shown.
    */
-  async list(): Promise<SafekeeperListing> {
+  async list(): Promise<SafekeeperList> {
     const lists = await Promise.all(this.#groups.map((group) => group.list()));
     return {
       ...lists.find(({ change }) => change !== undefined),

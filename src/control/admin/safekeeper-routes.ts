@@ -1,17 +1,17 @@
 /** API routes that list the safekeepers, change their membership and rebuild lost WAL. Neon's API has no equivalent. */
-import type { SafekeeperAdmin, SafekeeperListing, SafekeeperRebuild } from '../../api/control.ts';
-import type { RebuildReport, SafekeeperList } from '../../api/v2/safekeepers.ts';
+import type { SafekeeperAdmin, SafekeeperRebuild } from '../../api/control.ts';
+import type { RebuildReport } from '../../api/v2/safekeepers.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import type { ApiScope } from '../routes/serve.ts';
 
 export function registerSafekeepers({ serve }: ApiScope, safekeepers: SafekeeperAdmin): void {
-  serve('GET /safekeepers', async () => shown(await safekeepers.list()));
+  serve('GET /safekeepers', () => safekeepers.list());
   serve('POST /safekeepers/change', async ({ body }) => ({
     members: await safekeepers.change(body.change),
   }));
   serve('DELETE /safekeepers/change', async () => {
     await safekeepers.cancel();
-    return shown(await safekeepers.list());
+    return safekeepers.list();
   });
   serve('POST /safekeepers/rebuild', async ({ body }) =>
     shownRebuild(await safekeepers.rebuild(body.ids, body.accept_loss ?? false)),
@@ -34,27 +34,5 @@ function shownRebuild({ isDone, logs, failed }: SafekeeperRebuild): RebuildRepor
       }),
     ),
     failed: failed.map(({ timelineId, reason }) => ({ timeline_id: timelineId, reason })),
-  };
-}
-
-function shown({ version, safekeepers, change }: SafekeeperListing): SafekeeperList {
-  return {
-    version,
-    safekeepers: safekeepers.map(({ timelineCount, behindCount, behindBytes, ...others }) => ({
-      ...others,
-      timeline_count: timelineCount,
-      behind_count: behindCount,
-      behind_bytes: behindBytes,
-    })),
-    ...(change === undefined
-      ? {}
-      : {
-          change: {
-            members: change.members,
-            moved_timelines: change.movedTimelines,
-            timeline_count: change.timelineCount,
-            ...(change.lastError === undefined ? {} : { last_error: change.lastError }),
-          },
-        }),
   };
 }

@@ -29,7 +29,12 @@
 import assert from 'node:assert/strict';
 import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import type { ListedTimeline, PageserverClient, PageserverTimelineStatus } from '../../api/pageserver.ts';
-import { describeCorruption, type RebuildCorruption, type RebuiltLog } from '../../api/files/rebuilt-wal.ts';
+import {
+  describeCorruption,
+  type PlannedRebuild,
+  type RebuildCorruption,
+  type RebuiltLog,
+} from '../../api/files/rebuilt-wal.ts';
 import {
   type SafekeeperAddress,
   SafekeeperClient,
@@ -75,15 +80,6 @@ const FIRST_UPLOAD_WAIT_MS = 3_000;
 const POLL_MS = 200;
 /** Timeout for verifying all of a surviving safekeeper's WAL before a rebuild. */
 const CHECK_TIMEOUT_MS = 10 * 60_000;
-
-/** A preview of a rebuild of lost WAL, including the LSN up to which WAL would be preserved. */
-export interface PlannedRebuild extends Omit<RebuiltLog, 'atMs'> {
-  /**
-   * The highest LSN that may have been committed: the greater of `lostLsn` and the last commit LSN reported to the
-   * pageserver. The rebuild loses the WAL between `keptLsn` and this LSN.
-   */
-  readonly heardLsn: Lsn | undefined;
-}
 
 interface Decision {
   readonly plan: Extract<RebuildPlan, { kind: 'rebuild' }>;

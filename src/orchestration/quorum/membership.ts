@@ -4,9 +4,9 @@
  * machine, or nodes of a cluster.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { SafekeeperListing } from '../../api/control.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
 import { ChangingSafekeepers } from '../../api/safekeeper-set.ts';
+import type { SafekeeperList } from '../../api/v2/safekeepers.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { abandonedConfiguration, type Configuration, jointConfiguration } from '../../consensus/configuration.ts';
 import type { Settings } from '../../control/metadata/settings.ts';
@@ -39,7 +39,7 @@ export abstract class Membership extends ChangingSafekeepers {
     if (this.current.configuration.newMembers !== undefined) this.#startRun();
   }
 
-  async list(): Promise<SafekeeperListing> {
+  async list(): Promise<SafekeeperList> {
     const { newMembers } = this.current.configuration;
     return {
       ...(await listSafekeepers(this.current, this.#options.token)),
@@ -48,9 +48,9 @@ export abstract class Membership extends ChangingSafekeepers {
         : {
             change: {
               members: newMembers,
-              movedTimelines: this.#progress?.done ?? 0,
-              timelineCount: this.#progress?.total ?? 0,
-              ...(this.#lastError === undefined ? {} : { lastError: this.#lastError }),
+              moved_timelines: this.#progress?.done ?? 0,
+              timeline_count: this.#progress?.total ?? 0,
+              ...(this.#lastError === undefined ? {} : { last_error: this.#lastError }),
             },
           }),
     };

@@ -1,8 +1,8 @@
 /** Lists the safekeepers of a configuration, and how much WAL each of them has for each timeline. */
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { SafekeeperListing } from '../../api/control.ts';
 import { SafekeeperClient, type SafekeeperEndpoint, type TimelineProgress } from '../../api/safekeeper.ts';
 import type { SafekeeperSet } from '../../api/safekeeper-set.ts';
+import type { SafekeeperList } from '../../api/v2/safekeepers.ts';
 import { nodesOf } from '../../consensus/configuration.ts';
 
 const LIST_TIMEOUT_MS = 2_000;
@@ -10,7 +10,7 @@ const LIST_TIMEOUT_MS = 2_000;
 export async function listSafekeepers(
   { configuration, addresses }: SafekeeperSet,
   token: SafekeeperEndpoint['token'],
-): Promise<Omit<SafekeeperListing, 'change'>> {
+): Promise<Omit<SafekeeperList, 'change'>> {
   const { version, members, newMembers } = configuration;
   const nodes = nodesOf(configuration);
   const lists = await Promise.all(
@@ -36,9 +36,9 @@ export async function listSafekeepers(
         address: address === undefined ? 'none' : `${address.host}:${address.port}`,
         state: list === undefined ? 'down' : 'up',
         role: stays ? 'member' : members.includes(nodeId) ? 'leaving' : 'joining',
-        timelineCount: list?.length ?? 0,
-        behindCount: behind.filter((bytes) => bytes > 0).length + missingCount,
-        behindBytes: behind.reduce((sum, bytes) => sum + bytes, 0),
+        timeline_count: list?.length ?? 0,
+        behind_count: behind.filter((bytes) => bytes > 0).length + missingCount,
+        behind_bytes: behind.reduce((sum, bytes) => sum + bytes, 0),
       };
     }),
   };
