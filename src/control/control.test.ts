@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { rawSql } from '../../test/raw-sql.ts';
 import type { EndpointRequest } from '../api/wake.ts';
 import { StrataError } from '../base/errors.ts';
-import { formatLsn } from '../postgres/lsn.ts';
+import { formatLsn, parseLsn } from '../postgres/lsn.ts';
 import { branchChanges } from './diff/branch-changes.ts';
 import type { BranchCreateOptions } from './branches/branches.ts';
 import { formatTimestampUs } from './core/timestamps.ts';
@@ -197,8 +197,8 @@ test("listing changes rereads the branch's head only if a requested LSN is beyon
   };
   const between = async (from: number, to: number): Promise<readonly [number, number]> => {
     const window = { from_lsn: formatLsn(from), to_lsn: formatLsn(to) };
-    const { fromLsn, toLsn } = await branchChanges(control.context, control.branches, project.id, branch.id, window);
-    return [fromLsn, toLsn];
+    const changes = await branchChanges(control.context, control.branches, project.id, branch.id, window);
+    return [parseLsn(changes.from_lsn), parseLsn(changes.to_lsn)];
   };
   assert.deepEqual(await between(first!, last!), [first, last]);
   assert.deepEqual(askedFor, [branch.timeline_id]);

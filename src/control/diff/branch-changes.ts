@@ -4,8 +4,8 @@
  *
  * A cursor includes the LSNs of the change window, so that all pages of a result cover the same window.
  */
-import type { BlockPosition, ChangedFork } from '../../api/pageserver.ts';
-import type { BranchChangesOptions } from '../../api/v2/diffs.ts';
+import type { BlockPosition } from '../../api/pageserver.ts';
+import type { BlockChanges, BranchChangesOptions } from '../../api/v2/diffs.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
@@ -16,23 +16,16 @@ import { decodeCursor, encodeCursor } from '../core/pagination.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
 
-export interface BranchChanges {
-  readonly branch: BranchRow;
-  readonly fromLsn: Lsn;
-  readonly toLsn: Lsn;
-  readonly forks: readonly ChangedFork[];
-  readonly slruPageCount?: number;
-  readonly keyBlocksRead: number;
-  readonly cursor?: string;
-}
+const FORK_NAMES = ['main', 'fsm', 'vm', 'init'];
 
+/** Returns the changed pages of a branch. Sizes and counts are in blocks of 8 KiB. */
 export async function branchChanges(
   context: ControlContext,
   branches: Branches,
   projectId: string,
   branchId: string,
   options: BranchChangesOptions,
-): Promise<BranchChanges> {
+): Promise<BlockChanges> {
   const branch = branches.ready(projectId, branchId);
   const place = options.cursor === undefined ? undefined : decodePlace(options.cursor);
   const { fromLsn, toLsn } = place ?? (await windowOf(context, branches, branch, options));
@@ -52,13 +45,21 @@ export async function branchChanges(
     ...(place === undefined ? {} : { after: place.after }),
   });
   return {
-    branch,
-    fromLsn,
-    toLsn,
-    forks: page.forks,
-    keyBlocksRead: page.keyBlocksRead,
-    ...(page.slruPageCount === undefined ? {} : { slruPageCount: page.slruPageCount }),
-    ...(page.next === undefined ? {} : { cursor: encodePlace(fromLsn, toLsn, page.next) }),
+    branch_id: branch.id,
+    from_lsn: formatLsn(fromLsn),
+    to_lsn: formatLsn(toLsn),
+    forks: page.forks.map(({ fork, blockCount, ranges, size }) => ({
+      tablespace_oid: fork.spc,
+      database_oid: fork.db,
+      relfilenode: fork.rel,
+      fork: FORK_NAMES[fork.fork] ?? String(fork.fork),
+      changed_blocks: blockCount,
+      ...(ranges === undefined ? {} : { ranges }),
+      ...(size === undefined ? {} : { blocks_before: size.before ?? null, blocks_after: size.after ?? null }),
+    })),
+    ...(page.slruPageCount === undefined ? {} : { transaction_status_pages: page.slruPageCount }),
+    index_blocks_read: page.keyBlocksRead,
+    ...(page.next === undefined ? {} : { pagination: { next: encodePlace(fromLsn, toLsn, page.next) } }),
   };
 }
 

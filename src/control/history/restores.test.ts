@@ -126,7 +126,7 @@ test('after a restore, a past timestamp finds the old data, but an LSN finds the
 
   const changes = (from_timestamp: string) =>
     branchChanges(control.context, control.branches, project.id, main.id, { from_timestamp });
-  assert.equal(formatLsn((await changes(one.at)).fromLsn), one.lsn);
+  assert.equal((await changes(one.at)).from_lsn, one.lsn);
   await assert.rejects(changes(two.at), fails('bad-request', 'first', 'restored'));
 
   const dev = await control.branches.create(project, { name: 'dev', parent_timestamp: two.at }, []);

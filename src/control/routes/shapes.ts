@@ -10,7 +10,6 @@ import { delaySeconds, type UploadDelay } from '../../api/settings/upload-delay.
 import type { SizeInForce } from '../../api/settings/compute-sizes.ts';
 import type { Branch, BranchAnnotation, HistoryPoint } from '../../api/v2/branches.ts';
 import type { Database } from '../../api/v2/databases.ts';
-import type { BlockChanges } from '../../api/v2/diffs.ts';
 import type { Endpoint, EndpointSettings } from '../../api/v2/endpoints.ts';
 import type { DataImport } from '../../api/v2/imports.ts';
 import type { Operation } from '../../api/v2/operations.ts';
@@ -21,7 +20,6 @@ import type { BranchStorage, ObjectStore } from '../../api/v2/storage.ts';
 import { POOLER_SUFFIX } from '../../api/wake.ts';
 import type { PointInHistory } from '../branches/branch-points.ts';
 import { refusalsOf } from '../core/branch-traits.ts';
-import type { BranchChanges } from '../diff/branch-changes.ts';
 import type { ListedDatabase } from '../endpoints/catalog.ts';
 import type { Metadata } from '../metadata/metadata.ts';
 import type { BranchRow, EndpointRow, ImportRow, OperationRow, ProjectRow, RoleRow } from '../metadata/metadata.ts';
@@ -319,30 +317,6 @@ export function point({ branch, lsn }: PointInHistory, timestampUs: number | und
     ...(timestampUs === undefined ? {} : { last_commit_at: formatTimestampUs(timestampUs) }),
   };
 }
-
-/** The changed pages of a branch. Sizes and counts are in blocks of 8 KiB. Neon's API has no such entity. */
-export function branchChanges(changes: BranchChanges): BlockChanges {
-  const { branch, fromLsn, toLsn, forks, slruPageCount, keyBlocksRead, cursor } = changes;
-  return {
-    branch_id: branch.id,
-    from_lsn: formatLsn(fromLsn),
-    to_lsn: formatLsn(toLsn),
-    forks: forks.map(({ fork, blockCount, ranges, size }) => ({
-      tablespace_oid: fork.spc,
-      database_oid: fork.db,
-      relfilenode: fork.rel,
-      fork: FORK_NAMES[fork.fork] ?? String(fork.fork),
-      changed_blocks: blockCount,
-      ...(ranges === undefined ? {} : { ranges }),
-      ...(size === undefined ? {} : { blocks_before: size.before ?? null, blocks_after: size.after ?? null }),
-    })),
-    ...(slruPageCount === undefined ? {} : { transaction_status_pages: slruPageCount }),
-    index_blocks_read: keyBlocksRead,
-    ...(cursor === undefined ? {} : { pagination: { next: cursor } }),
-  };
-}
-
-const FORK_NAMES = ['main', 'fsm', 'vm', 'init'];
 
 export function objectStore(status: ObjectStoreStatus, delay: UploadDelay | undefined): ObjectStore {
   return {

@@ -141,11 +141,11 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
   });
 
   // An extension to Neon's API: lists the changed pages of each relation.
-  serve('GET /projects/:project/branches/:branch/changes', async (request) => {
+  serve('GET /projects/:project/branches/:branch/changes', (request) => {
     const { project, branch } = request.params;
     const { compare_to: otherId } = request.query;
     if (otherId !== undefined) request.access.requireOnBranch('schema.read', project, otherId);
-    return shapes.branchChanges(await branchChanges(context, branches, project, branch, request.query));
+    return branchChanges(context, branches, project, branch, request.query);
   });
 
   serve('PATCH /projects/:project/branches/:branch', async ({ params, body, access }) => {
