@@ -108,6 +108,7 @@ export const endpointRequestFields = {
   disabled: flag,
   passwordless_access: flag,
 };
+export type EndpointOptions = Static<ReturnType<typeof object<typeof endpointRequestFields>>>;
 
 /** A host name or address without a port. */
 const host = { type: 'string', pattern: '^[A-Za-z0-9._:-]{1,253}$', description: 'a host name or an address' } as const;

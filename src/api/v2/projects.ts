@@ -155,11 +155,16 @@ const createRequest = object(
     ...sizeLimitFields,
     store_passwords: flag,
     history_retention_seconds: retentionSeconds,
+    /**
+     * Marks the project as incomplete until an update clears the flag. The platform removes incomplete projects when it
+     * starts.
+     */
     incomplete: flag,
     branch: object({ name: displayName, role_name: identifier, database_name: identifier, annotations }),
   },
   [],
 );
+export type ProjectCreateOptions = Static<typeof createRequest>;
 
 const updateRequest = object(
   {
@@ -173,6 +178,7 @@ const updateRequest = object(
   },
   [],
 );
+export type ProjectUpdateOptions = Static<typeof updateRequest>;
 
 const pgBuild = record(
   {
@@ -190,6 +196,7 @@ const pgBuild = record(
   },
   { bin_directory: text, extensions: list(text) },
 );
+export type ListedBuild = Static<typeof pgBuild>;
 
 export const projectRoutes = {
   'GET /builds': {

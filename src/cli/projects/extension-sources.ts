@@ -2,6 +2,7 @@
 import { resolve } from 'node:path';
 import type { CompileRequest, PackageInstaller } from '../../api/settings/extensions.ts';
 import { deduplicatesBpchar } from '../../api/settings/pg-builds.ts';
+import type { ListedBuild } from '../../api/v2/projects.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { type CliContext, openProject, type ProjectOptions, show } from '../client/context.ts';
 import type { RunningPlatform } from '../client/platform.ts';
@@ -12,14 +13,6 @@ export interface SourceOptions extends ProjectOptions {
 }
 
 type Target = Pick<CompileRequest, 'pgVersion' | 'pgBuild'>;
-
-interface Build {
-  readonly name: string;
-  readonly pg_version: number;
-  readonly version: string;
-  readonly features: readonly string[];
-  readonly is_default: boolean;
-}
 
 /** `platform` is undefined if none runs on this host, as on an agent's host or during an image build. */
 export async function installSources(
@@ -75,11 +68,15 @@ export async function targetsOf(context: CliContext, options: SourceOptions, isR
 }
 
 /** Chooses as `planBuildChange` in control/upgrade/build-differences.ts does. */
-function buildAfterUpgrade(present: Build | undefined, choosable: readonly Build[]): Build | undefined {
+function buildAfterUpgrade(
+  present: ListedBuild | undefined,
+  choosable: readonly ListedBuild[],
+): ListedBuild | undefined {
   const usual = choosable.find((build) => build.is_default);
   if (present === undefined || usual === undefined) return usual;
   const wanted = present.features.filter((feature) => feature === 'icu' || feature === 'lz4');
   const complete = [usual, ...choosable].find(({ features }) => wanted.every((each) => features.includes(each)));
-  const isEarly = (build: Build) => deduplicatesBpchar({ pgVersion: build.pg_version, fullVersion: build.version });
+  const isEarly = (build: ListedBuild) =>
+    deduplicatesBpchar({ pgVersion: build.pg_version, fullVersion: build.version });
   return complete === undefined || (isEarly(complete) && !isEarly(present)) ? usual : complete;
 }

@@ -14,13 +14,13 @@
  */
 import { interruptible, type Job } from '../../api/jobs/job.ts';
 import type { ClusterCatalog, ComputeSpec } from '../../api/control.ts';
+import type { EndpointOptions } from '../../api/v2/endpoints.ts';
 import { ownerOf } from '../access/access.ts';
 import { protectionOf } from '../access/restriction.ts';
 import { assertWithinSandbox } from '../access/sandbox-limits.ts';
 import { assertMayExpire, expiryAt } from './branch-expiry.ts';
 import { insertBranch, readyFrom, rootTimeline, startingAt } from './branch-row.ts';
 import { type BranchChange, type BranchCreateOptions, refuseUnsupported } from './branches.ts';
-import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import { areSeparate, type CopiedPoint } from '../endpoints/isolation.ts';
 import { newBranchId, newTimelineId } from '../core/ids.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';

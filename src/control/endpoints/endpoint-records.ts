@@ -3,6 +3,7 @@
  * endpoint-lifecycle.ts).
  */
 import type { EndpointRequest } from '../../api/wake.ts';
+import type { EndpointOptions } from '../../api/v2/endpoints.ts';
 import { StrataError } from '../../base/errors.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
@@ -14,7 +15,7 @@ import { type BranchRow, type EndpointRow, type ProjectRow, TEMPORARY_ENDPOINT }
 import { isPastCopy } from '../metadata/shard-layouts.ts';
 import { sizeLimitCu } from '../quotas/compute-quotas.ts';
 import { endpointForClient } from './client-endpoint.ts';
-import { hasSizeOptions, sizeColumns, sizeLimits, type SizeOptions } from './compute-size.ts';
+import { hasSizeOptions, sizeColumns, sizeLimits } from './compute-size.ts';
 import { newEndpointAddress } from './endpoint-addresses.ts';
 import { unknownNextJob } from './pg-settings.ts';
 import { NEVER_SUSPEND } from './suspend.ts';
@@ -55,16 +56,6 @@ const stoppedSubscribers = prepared(() =>
     .where('disabled', '=', lit(0))
     .where(IS_VISIBLE_ENDPOINT),
 );
-
-export interface EndpointOptions extends SizeOptions {
-  readonly type?: 'read_write' | 'read_only';
-  readonly name?: string;
-  readonly settings?: Readonly<Record<string, unknown>>;
-  readonly suspend_timeout_seconds?: number;
-  readonly pooler_enabled?: boolean;
-  readonly disabled?: boolean;
-  readonly passwordless_access?: boolean;
-}
 
 /** The endpoint after a change, and the operations that the change started. */
 export interface EndpointChange {

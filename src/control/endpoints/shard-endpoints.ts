@@ -4,6 +4,7 @@
  * read-only endpoint too. The shards of an internal branch for a past state only mirror that branch's one endpoint.
  */
 import type { ShardRoute, ShardSpec } from '../../api/shards/layout.ts';
+import type { EndpointOptions } from '../../api/v2/endpoints.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
@@ -18,7 +19,7 @@ import {
   shardNameOf,
 } from '../metadata/shard-layouts.ts';
 import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
-import type { EndpointOptions, EndpointRecords } from './endpoint-records.ts';
+import type { EndpointRecords } from './endpoint-records.ts';
 import { replicaOf } from './replicas.ts';
 
 type EndpointType = EndpointRow['type'];

@@ -11,6 +11,7 @@ import { type Job, JobCancelled } from '../../api/jobs/job.ts';
 import { hasMovingFilter, type MaskOutcome, type MaskProgress } from '../../api/masker/masker.ts';
 import type { MaskRules } from '../../api/masks/rules.ts';
 import type { MaskRun } from '../../api/v2/masks/masks.ts';
+import type { EndpointOptions } from '../../api/v2/endpoints.ts';
 import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { protectionOf } from '../access/restriction.ts';
@@ -20,7 +21,6 @@ import { type BranchCreateOptions, refuseUnsupported } from '../branches/branche
 import { requireAllowed } from '../core/branch-traits.ts';
 import { newBranchId } from '../core/ids.ts';
 import { usableMaskVersion } from '../core/rules-gate.ts';
-import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import { hasTransactionEnded } from '../merge/fast-forward-check.ts';
 import { lastRetained } from '../merge/merge-base.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';

@@ -3,13 +3,14 @@
  * `wal_level` only at startup.
  */
 import type { BranchOperation } from '../../api/access/branch-rules.ts';
+import type { ProjectUpdateOptions } from '../../api/v2/projects.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import { preloadsScheduler } from '../endpoints/compute-specs.ts';
 import { hasLogicalReplication } from '../endpoints/logical-replication.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
 import { db } from '../metadata/query.ts';
 import type { ProjectRow } from '../metadata/metadata.ts';
-import type { ProjectParts, ProjectUpdateOptions } from './projects.ts';
+import type { ProjectParts } from './projects.ts';
 
 export async function updateProject(
   { projects, branches, endpoints, context }: ProjectParts,

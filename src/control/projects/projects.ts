@@ -8,9 +8,11 @@
  */
 import type { JobKind } from '../../api/jobs/job-kinds.ts';
 import type { BranchPoint } from '../../api/control.ts';
+import type { EndpointOptions } from '../../api/v2/endpoints.ts';
 import { settingsJson } from '../core/settings-json.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import { readQuota } from '../../api/settings/quotas.ts';
+import type { ProjectCreateOptions, ProjectUpdateOptions } from '../../api/v2/projects.ts';
 import { StrataError } from '../../base/errors.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import { assertAllowedIps } from '../../api/settings/allowed-ips.ts';
@@ -18,9 +20,8 @@ import { assertStrictness } from '../access/restriction.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
 import { insertBranch, rootTimeline } from '../branches/branch-row.ts';
 import { type NewRole, prepareRole } from '../endpoints/catalog.ts';
-import { changedDefaults, type SizeOptions } from '../endpoints/compute-size.ts';
+import { changedDefaults } from '../endpoints/compute-size.ts';
 import type { ControlContext } from '../core/context.ts';
-import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import { assertDatabaseName, assertRoleName, DEFAULT_DATABASE_NAME, DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
 import { newBranchId, newProjectId, newTenantId } from '../core/ids.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from '../core/pagination.ts';
@@ -35,37 +36,6 @@ import { changeQuota, projectHolder } from '../quotas/quota-records.ts';
 export const QUOTA_PATH = 'project.settings.quota';
 const DEFAULT_BRANCH_NAME = 'main';
 const DEFAULT_HISTORY_RETENTION_SECONDS = RETENTION_MS.default / 1000;
-
-export interface ProjectCreateOptions extends SizeOptions {
-  readonly name?: string;
-  readonly pg_version?: number;
-  readonly pg_build?: string;
-  readonly settings?: Readonly<Record<string, unknown>>;
-  readonly default_endpoint_settings?: EndpointOptions;
-  readonly store_passwords?: boolean;
-  readonly history_retention_seconds?: number;
-  /**
-   * Marks the project as incomplete until an update clears the flag. The platform removes incomplete projects when it
-   * starts.
-   */
-  readonly incomplete?: boolean;
-  readonly branch?: {
-    readonly name?: string;
-    readonly role_name?: string;
-    readonly database_name?: string;
-    readonly annotations?: Readonly<Record<string, string>>;
-  };
-}
-
-export interface ProjectUpdateOptions {
-  readonly name?: string;
-  readonly settings?: Readonly<Record<string, unknown>>;
-  readonly default_endpoint_settings?: EndpointOptions;
-  readonly history_retention_seconds?: number;
-  readonly incomplete?: false;
-  readonly restricted_branching?: ProjectRow['restricted_branching'];
-  readonly strict_restriction?: boolean;
-}
 
 export interface CreatedProject {
   readonly project: ProjectRow;

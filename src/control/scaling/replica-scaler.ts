@@ -3,9 +3,9 @@
  * active as the load requires (replica-decision.ts).
  */
 import { REPLICAS, type ReplicaLimits } from '../../api/settings/read-only-settings.ts';
+import type { EndpointOptions } from '../../api/v2/endpoints.ts';
 import { counters } from '../../base/metrics.ts';
 import type { ControlContext } from '../core/context.ts';
-import type { EndpointOptions } from '../endpoints/endpoint-records.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { pgSettingsOf } from '../endpoints/pg-settings.ts';
 import { withLoad } from './recent-loads.ts';

@@ -3,13 +3,14 @@
  * selects those in `settings.preload_libraries.enabled_libraries`.
  */
 import { JOBS_DATABASE, WAKE_FOR_JOBS } from '../../../api/settings/preload-libraries.ts';
+import type { ProjectUpdateOptions } from '../../../api/v2/projects.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { ControlContext } from '../../core/context.ts';
 import { chooseBuild } from '../../core/pg-builds.ts';
 import type { Postgres } from '../../metadata/branch-versions.ts';
 import { Settings } from '../../metadata/settings.ts';
 import { changeAllowedExtensions } from '../allowed-extensions.ts';
-import { type ProjectUpdateOptions, refusePgVersion } from '../projects.ts';
+import { refusePgVersion } from '../projects.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 
 export function registerExtensions({ serve, control: { projects, context } }: ApiScope): void {
@@ -54,8 +55,7 @@ export async function checkPreloadLibraries(
     default_endpoint_settings: defaults,
   }: Pick<ProjectUpdateOptions, 'settings' | 'default_endpoint_settings'>,
 ): Promise<void> {
-  const { pg_settings: pgSettings } = (defaults ?? {}) as { readonly pg_settings?: object | null };
-  const forJobs = [JOBS_DATABASE, WAKE_FOR_JOBS].find((name) => Object.hasOwn(pgSettings ?? {}, name));
+  const forJobs = [JOBS_DATABASE, WAKE_FOR_JOBS].find((name) => Object.hasOwn(defaults?.pg_settings ?? {}, name));
   if (forJobs !== undefined) {
     throw new StrataError(
       'bad-request',
