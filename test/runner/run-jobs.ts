@@ -31,8 +31,9 @@ const SLOW_TEST_TIMEOUT_MS = 3_600_000;
 const START_PRIORITY = getPriority();
 /** Test files that need an idle machine. They run last, one at a time. */
 const ALONE = new Set([
-  // This autoscaling test needs a compute to use up its CPU quota, which is impossible while other tests take the CPUs.
+  // Autoscaling tests need a compute to use up its CPU quota, which is impossible while other tests take the CPUs.
   'test/end-to-end/compute/compute-size.test.ts',
+  'test/end-to-end/shards/autoscaling.test.ts',
 ]);
 
 export interface RunOptions {
