@@ -48,6 +48,8 @@ const RANKS = { idle: 1, runnable: 20, postmaster: 40 };
 const PERMANENT_INCREMENT = 10;
 /** A compute has filled its cache once it has neither fetched nor borrowed a page for this long. */
 const FILLING_PAUSE_MS = 1_000;
+/** How often the agent looks for a first compute. */
+const IDLE_SAMPLE_MS = 1_000;
 const CAP_SYS_NICE = 1n << 23n;
 
 /** The titles of the processes that keep their priority: Strata's own sessions, and Postgres' server processes. */
@@ -95,8 +97,12 @@ export function adjustQueryPriority(
 ): () => boolean {
   let thread: Worker | undefined;
   let limitsWal = false;
-  const timer = setInterval(() => {
+  let previousCount = 0;
+  const report = (): void => {
     const current = postmasters();
+    timer = setTimeout(report, current.length > 0 ? SAMPLE_MS : IDLE_SAMPLE_MS).unref();
+    if (current.length === 0 && previousCount === 0) return;
+    previousCount = current.length;
     if (thread === undefined && current.length > 1) {
       thread = new Worker(new URL('priority-thread.ts', import.meta.url));
       thread.on('error', (error) => log.warn({ err: error }, 'the CPU priority of queries is no longer adjusted'));
@@ -104,9 +110,10 @@ export function adjustQueryPriority(
       thread.unref();
     }
     thread?.postMessage(current, []);
-  }, SAMPLE_MS).unref();
+  };
+  let timer = setTimeout(report, SAMPLE_MS).unref();
   signal.addEventListener('abort', () => {
-    clearInterval(timer);
+    clearTimeout(timer);
     void thread?.terminate();
   });
   return () => limitsWal;

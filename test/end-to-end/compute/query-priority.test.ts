@@ -4,7 +4,9 @@ import { execFileSync, spawnSync } from 'node:child_process';
 import { existsSync, readFileSync } from 'node:fs';
 import { availableParallelism, getPriority } from 'node:os';
 import { test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
+import { SAMPLE_MS } from '../../../src/agent/resources/priority-decision.ts';
 import { canRestorePriority } from '../../../src/agent/resources/query-priority.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
@@ -57,10 +59,15 @@ test('queries that overload the CPUs get a lower priority than Strata until they
     await platform.cli(['branches', 'create', name]);
     return (await platform.cli(['connection-string', name])).stdout.trim();
   };
-  const idle = await open(platform.connectionString);
-  await idle.client.query(`CREATE FUNCTION spin() RETURNS int PARALLEL SAFE LANGUAGE plpgsql
+  await platform.psql(`CREATE FUNCTION spin() RETURNS int PARALLEL SAFE LANGUAGE plpgsql
     AS $$ BEGIN LOOP END LOOP; END $$`);
   const [serialUri, parallelUri] = [await createBranch('serial'), await createBranch('parallel')];
+  // The thread that sets priorities starts with the second compute, and must resume after a time without computes.
+  await (await open(serialUri)).client.end();
+  await sleep(4 * SAMPLE_MS);
+  for (const branch of ['main', 'serial', 'parallel']) await platform.cli(['endpoints', 'suspend', branch]);
+  await sleep(4 * SAMPLE_MS);
+  const idle = await open(platform.connectionString);
   const serial = await Promise.all(Array.from({ length: 8 }, () => open(serialUri)));
   await serial[0]!.client.query(`CREATE ROLE startup LOGIN PASSWORD 'named-like-a-server-process'`);
   const namedLikeServer = await open(serialUri.replace(/\/\/[^@]*@/, '//startup:named-like-a-server-process@'));
