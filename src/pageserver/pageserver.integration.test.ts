@@ -9,7 +9,7 @@ import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'n
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
-import { setTimeout as sleep } from 'node:timers/promises';
+import { setImmediate, setTimeout as sleep } from 'node:timers/promises';
 import { Cluster } from '../../test/ingest/cluster.ts';
 import { MemoryTimeline } from '../../test/ingest/memory-timeline.ts';
 import { PageClient } from '../api/pages.ts';
@@ -170,6 +170,27 @@ describe('a pageserver serves correct pages from real Postgres WAL sent by safek
     await proposer.waitCommitted(endLsn);
     await proposer.close();
   }
+
+  test('the metrics report the lag of a timeline until it has ingested its committed WAL', async () => {
+    const timelineId = 'e'.repeat(32);
+    const point = { ancestorTimelineId: ROOT, ancestorLsn: startLsn };
+    await client.createTimeline({ tenantId: TENANT, timelineId, pgVersion: cluster.version, ...point });
+    const lagBytes = () =>
+      pageserver.metrics().find(({ name }) => name === 'strata_wal_lag_max_bytes')!.samples[0]!.value;
+    assert.equal(lagBytes(), 0);
+    const addresses = safekeepers.map(({ port }) => ({ host, port }));
+    const timeline = await client.timelineIdentity(timelineId);
+    const proposer = await electProposer({ safekeepers: addresses, token, timeline, mayCreate: true });
+    const [first] = cluster.records(startLsn);
+    proposer.append(startLsn, readWal(startLsn, first!.endLsn));
+    // The pageserver runs in this process, and needs several iterations of the event loop to open a WAL stream.
+    for (const deadlineMs = Date.now() + 20_000; lagBytes() === 0 && Date.now() < deadlineMs;) await setImmediate();
+    assert.equal(lagBytes(), first!.endLsn - startLsn);
+    await client.waitLsn(timelineId, first!.endLsn, 20_000);
+    assert.equal(lagBytes(), 0);
+    await proposer.close();
+    await client.deleteTimeline(TENANT, timelineId);
+  });
 
   test('ingest continues after a pageserver restart and the loss of a safekeeper', async () => {
     await propose(reference.lastRecordLsn, async (half) => {

@@ -57,10 +57,10 @@ const IDLE_MS = 30_000;
 const STALL_MS = 30_000;
 const RETRY_DELAY_MIN_MS = 20;
 const RETRY_DELAY_MAX_MS = 2_000;
-const LAG_CHECK_MS = 500;
 const LAG_MAX_MS = 2_000;
 /** The interval for reporting the progress of changed timelines to the safekeepers. */
 const FEEDBACK_MS = 250;
+const IDLE_FEEDBACK_MS = 1_000;
 const FEEDBACK_BATCH = 10_000;
 const ANCESTOR_WAIT_MS = 60_000;
 const SLICE_MS = 2;
@@ -80,7 +80,6 @@ interface Reception {
   handover: Handover | undefined;
   /** No worker thread takes over ingest before this LSN. */
   threadFromLsn: Lsn;
-  isRunning: boolean;
   /** The currently open WAL stream, if any. */
   stream: Stream | undefined;
   /**
@@ -123,6 +122,8 @@ const ingestedBytes = counters('strata_ingested_wal_bytes_total', 'Bytes of WAL 
 export class WalReceiver {
   readonly #options: WalReceiverOptions;
   readonly #receptions = new Map<string, Reception>();
+  /** The receptions that have a stream, or that try to open one. */
+  readonly #receiving = new Set<Reception>();
   /** The receptions that have a stream. Most of a pageserver's timelines have none. */
   readonly #streaming = new Set<Reception>();
   /**
@@ -136,6 +137,7 @@ export class WalReceiver {
   readonly #safekeepers: { readonly address: SafekeeperAddress; readonly gone: AbortController }[] = [];
   readonly #stopped = new AbortController();
   readonly #running = new Set<Promise<void>>();
+  #upkeepTimer: NodeJS.Timeout | undefined;
 
   constructor(options: WalReceiverOptions) {
     this.#options = options;
@@ -144,8 +146,7 @@ export class WalReceiver {
 
   start(): void {
     this.#safekeepers.forEach((_, safekeeper) => this.#track(this.#watch(safekeeper)));
-    this.#track(this.#watchLag());
-    this.#track(this.#feedbackLoop());
+    this.#scheduleUpkeep();
   }
 
   get safekeepers(): readonly SafekeeperAddress[] {
@@ -182,6 +183,7 @@ export class WalReceiver {
   /** Stops receiving WAL, and resolves when all ingest has finished. */
   async stop(): Promise<void> {
     this.#stopped.abort();
+    clearTimeout(this.#upkeepTimer);
     await Promise.allSettled(this.#running);
   }
 
@@ -191,10 +193,15 @@ export class WalReceiver {
     return reception === undefined ? undefined : highestCommit(reception);
   }
 
+  /** Returns the timelines that receive WAL or wait for it. Every other one has caught up, or cannot ingest. */
+  receivingTimelines(): Timeline[] {
+    return [...this.#receiving].flatMap(({ timelineId }) => this.#options.timelines.find(timelineId) ?? []);
+  }
+
   /** Returns the end of the received WAL of each timeline that has more committed WAL to receive. */
   positionsBehind(): (readonly [timelineId: string, lsn: Lsn])[] {
-    return [...this.#receptions.values()].flatMap((reception) => {
-      const timeline = reception.isRunning ? this.#options.timelines.find(reception.timelineId) : undefined;
+    return [...this.#receiving].flatMap((reception) => {
+      const timeline = this.#options.timelines.find(reception.timelineId);
       if (timeline === undefined || !this.#isBehind(reception, timeline)) return [];
       return [[reception.timelineId, Math.max(reception.receivedLsn, timeline.lastRecordLsn)] as const];
     });
@@ -208,7 +215,10 @@ export class WalReceiver {
 
   /** Call after removing a timeline, to close its WAL stream and drop its receive state. */
   timelineRemoved(timelineId: string): void {
-    this.#receptions.get(timelineId)?.stream?.aborter.abort();
+    const reception = this.#receptions.get(timelineId);
+    if (reception === undefined) return;
+    reception.stream?.aborter.abort();
+    this.#receiving.delete(reception);
     this.#receptions.delete(timelineId);
   }
 
@@ -269,11 +279,12 @@ export class WalReceiver {
   #startIfBehind(reception: Reception): void {
     if (this.#receptions.get(reception.timelineId) !== reception) return;
     const timeline = this.#options.timelines.find(reception.timelineId);
-    if (timeline === undefined || reception.isRunning || !this.#isBehind(reception, timeline)) return;
-    reception.isRunning = true;
+    if (timeline === undefined || this.#receiving.has(reception) || !this.#isBehind(reception, timeline)) return;
+    this.#receiving.add(reception);
+    if (this.#receiving.size === 1) this.#scheduleUpkeep();
     this.#track(
       this.#receive(reception, timeline).finally(() => {
-        reception.isRunning = false;
+        this.#receiving.delete(reception);
         // Check whether a new WAL stream is needed, because more WAL may have been committed while the previous stream
         // was closing.
         if (!this.#stopped.signal.aborted) this.#startIfBehind(reception);
@@ -485,21 +496,26 @@ export class WalReceiver {
     return true;
   }
 
-  /**
-   * Periodically sends new progress to every connected safekeeper. The cost depends only on the number of timelines
-   * that have advanced.
-   */
-  async #feedbackLoop(): Promise<void> {
-    const { signal } = this.#stopped;
+  /** Schedules the periodic work. It runs less often while no timeline receives WAL, to save an idle process's CPU. */
+  #scheduleUpkeep(): void {
+    clearTimeout(this.#upkeepTimer);
+    if (this.#stopped.signal.aborted) return;
+    const upkeep = (): void => {
+      this.#scheduleUpkeep();
+      this.#reportProgress();
+      this.#replaceSilentStreams();
+    };
+    this.#upkeepTimer = setTimeout(upkeep, this.#receiving.size > 0 ? FEEDBACK_MS : IDLE_FEEDBACK_MS);
+  }
+
+  /** Sends new progress to every connected safekeeper. The cost depends only on the timelines that have advanced. */
+  #reportProgress(): void {
     const { timelines } = this.#options;
-    while (!signal.aborted) {
-      await pause(FEEDBACK_MS, signal);
-      const moved = timelines.takeMoved();
-      for (const told of this.#told) {
-        if (told === undefined) continue;
-        sendFeedback(told, told.isNew ? timelines.all() : moved);
-        told.isNew = false;
-      }
+    const moved = timelines.takeMoved();
+    for (const told of this.#told) {
+      if (told === undefined) continue;
+      sendFeedback(told, told.isNew ? timelines.all() : moved);
+      told.isNew = false;
     }
   }
 
@@ -507,22 +523,18 @@ export class WalReceiver {
    * Replaces a WAL stream that has stopped delivering data when another safekeeper has more WAL. This detects a dead
    * host, which does not close its connections.
    */
-  async #watchLag(): Promise<void> {
-    const { signal } = this.#stopped;
-    while (!signal.aborted) {
-      await pause(LAG_CHECK_MS, signal);
-      const now = performance.now();
-      for (const reception of this.#streaming) {
-        const { stream, receivedLsn, commitLsns, stallCount } = reception;
-        if (stream === undefined || stream.aborter.signal.aborted || now - stream.lastChunkMs < LAG_MAX_MS) continue;
-        const othersLsn = Math.max(...commitLsns.toSpliced(stream.safekeeper, 1));
-        const isBehind = othersLsn > commitLsns[stream.safekeeper]!;
-        const isStalled = now - (stream.waitingSinceMs ?? now) >= LAG_MAX_MS * 2 ** stallCount;
-        if (othersLsn <= receivedLsn || !(isBehind || isStalled)) continue;
-        if (!isBehind) reception.stallCount++;
-        reception.silentAt = stream.safekeeper;
-        stream.aborter.abort();
-      }
+  #replaceSilentStreams(): void {
+    const now = performance.now();
+    for (const reception of this.#streaming) {
+      const { stream, receivedLsn, commitLsns, stallCount } = reception;
+      if (stream === undefined || stream.aborter.signal.aborted || now - stream.lastChunkMs < LAG_MAX_MS) continue;
+      const othersLsn = Math.max(...commitLsns.toSpliced(stream.safekeeper, 1));
+      const isBehind = othersLsn > commitLsns[stream.safekeeper]!;
+      const isStalled = now - (stream.waitingSinceMs ?? now) >= LAG_MAX_MS * 2 ** stallCount;
+      if (othersLsn <= receivedLsn || !(isBehind || isStalled)) continue;
+      if (!isBehind) reception.stallCount++;
+      reception.silentAt = stream.safekeeper;
+      stream.aborter.abort();
     }
   }
 
@@ -620,7 +632,6 @@ function newReception(timelineId: string, commitLsns: Lsn[]): Reception {
     ingest: undefined,
     handover: undefined,
     threadFromLsn: 0,
-    isRunning: false,
     stream: undefined,
     stallCount: 0,
     silentAt: undefined,

@@ -13,12 +13,16 @@ export interface StateMetricsOptions {
 export function stateMetrics({ timelines, receiver, remote }: StateMetricsOptions): readonly Metric[] {
   let count = 0;
   let stoppedCount = timelines.broken.size;
-  let lagMaxBytes = 0;
+  const mayLag = receiver.receivingTimelines();
   for (const timeline of timelines.all()) {
     count++;
     if (timeline.ingestError !== undefined) stoppedCount++;
-    lagMaxBytes = Math.max(lagMaxBytes, (receiver.commitLsn(timeline.timelineId) ?? 0) - timeline.lastRecordLsn);
+    if (timeline.ingestError !== undefined || timeline.isStopped) mayLag.push(timeline);
   }
+  const lagMaxBytes = mayLag.reduce(
+    (bytes, { timelineId, lastRecordLsn }) => Math.max(bytes, (receiver.commitLsn(timelineId) ?? 0) - lastRecordLsn),
+    0,
+  );
   const status = remote?.status;
   return [
     gauge('strata_timelines', 'Branches on the pageserver, including deleted branches that can be recovered', count),

@@ -29,9 +29,10 @@ export interface EvictionOptions {
 const PERIOD_MS = 2_000;
 /**
  * Adding up the cache's size visits every timeline. While no layer is read or created, only a download that was already
- * running can add to it, so one period in this many is enough.
+ * running can add to it. So after this many periods without use, one period in `IDLE_CHECK_TICKS` is enough.
  */
 const IDLE_TICKS = 15;
+const IDLE_CHECK_TICKS = 150;
 /**
  * Eviction reduces the local layers to this fraction of their size limit, so that not every periodic check has to
  * evict.
@@ -64,7 +65,7 @@ export class Eviction {
     const { timelines, limitBytes, log } = this.#options;
     const tick = timelines.layerCache.tick++;
     const isIdle = tick - timelines.layerCache.usedAtTick > IDLE_TICKS;
-    if (isIdle && this.#wasWithinLimit && tick % IDLE_TICKS !== 0) return;
+    if (isIdle && this.#wasWithinLimit && tick % IDLE_CHECK_TICKS !== 0) return;
     this.#wasWithinLimit = this.#localBytes() <= limitBytes;
     if (this.#wasWithinLimit) return;
     await timelines.compaction.exclusively(async () => {
