@@ -206,6 +206,15 @@ export interface TimelineProgress {
 }
 
 /**
+ * The response to a `list` call that has a `knownId`. If that ID is still current, `timelines` is left out. A call
+ * without one gets only the array, and so does any call to an older safekeeper.
+ */
+export interface TimelineList {
+  readonly id: string;
+  readonly timelines?: readonly TimelineProgress[];
+}
+
+/**
  * How much of a timeline's committed WAL a recovery from the object store would find, as far as one safekeeper knows.
  * Among several safekeepers, the one with the highest `storedLsn` is right.
  */

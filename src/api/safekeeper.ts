@@ -36,6 +36,7 @@ import {
   type Greeting,
   type PageserverFeedback,
   type ReadRequest,
+  type TimelineList,
   type TimelineProgress,
   type TimelineWalStatus,
   type WalChunk,
@@ -220,6 +221,7 @@ export class SafekeeperClient {
   readonly #pending = new Map<number, { resolve(result: unknown): void; reject(error: Error): void }>();
   #connection: SafekeeperConnection | undefined;
   #nextId = 1;
+  #listed: Required<TimelineList> = { id: '', timelines: [] };
 
   constructor(endpoint: SafekeeperEndpoint) {
     this.#endpoint = endpoint;
@@ -275,8 +277,13 @@ export class SafekeeperClient {
     await this.#call('storeWal', {});
   }
 
+  /** Returns the progress of all timelines. The safekeeper does not send an unchanged list again. */
   async list(): Promise<TimelineProgress[]> {
-    return (await this.#call('list', {})) as TimelineProgress[];
+    const known = this.#listed;
+    const response = (await this.#call('list', { knownId: known.id })) as TimelineList | TimelineProgress[];
+    if (Array.isArray(response)) return response;
+    this.#listed = { ...known, ...response };
+    return [...this.#listed.timelines];
   }
 
   /**

@@ -148,6 +148,36 @@ test('a restart preserves acknowledged WAL and discards a torn tail', async (con
   client.close();
 });
 
+test('repeated lists show each change of the timelines, whichever client has listed them meanwhile', async (context) => {
+  const served = await serve(context);
+  const [client, other] = [new SafekeeperClient(served.endpoint), new SafekeeperClient(served.endpoint)];
+  const expect = async (...expected: [timelineId: string, commitLsn: Lsn, flushLsn: Lsn][]): Promise<void> => {
+    for (const each of [other, client, client]) {
+      const listed = await each.list();
+      assert.deepEqual(
+        listed.splice(0).map((at) => [at.timelineId, at.commitLsn, at.flushLsn]),
+        expected,
+      );
+    }
+  };
+  await expect();
+  const [a, b] = [newTimeline(), newTimeline()];
+  await client.createTimeline(a);
+  await expect([a.timelineId, MID_SEGMENT_LSN, MID_SEGMENT_LSN]);
+  await client.deleteTimeline(a.tenantId, a.timelineId);
+  const proposer = new RawProposer(served.endpoint, b);
+  await proposer.lead(1);
+  await expect([b.timelineId, MID_SEGMENT_LSN, MID_SEGMENT_LSN]);
+  const { bytes, endLsn } = makeWal(MID_SEGMENT_LSN, [100]);
+  proposer.send({ kind: 'append', term: 1, beginLsn: MID_SEGMENT_LSN, commitLsn: 0, bytes });
+  await proposer.next();
+  await expect([b.timelineId, MID_SEGMENT_LSN, endLsn]);
+  proposer.send({ kind: 'append', term: 1, beginLsn: endLsn, commitLsn: endLsn, bytes: Buffer.alloc(0) });
+  while ((await client.status(b.tenantId, b.timelineId)).commitLsn < endLsn) await sleep(5);
+  await expect([b.timelineId, endLsn, endLsn]);
+  for (const each of [proposer, client, other]) each.close();
+});
+
 test('a deleted timeline stays deleted, and an unfinished creation is cleaned up', async (context) => {
   const served = await serve(context);
   const timeline = newTimeline();

@@ -436,8 +436,10 @@ class Connection implements ProposerLink {
         return null;
       case 'storeWal':
         return timelines.storeWal(this.#gone.signal);
-      case 'list':
-        return timelines.list();
+      case 'list': {
+        const { knownId } = params as { knownId?: string };
+        return knownId === undefined ? timelines.list() : timelines.listUnless(knownId);
+      }
       case 'resumePoint':
         return resumePoint(timelines.get(tenantId, timelineId));
       case 'oldestWalLsn':

@@ -11,7 +11,7 @@
  * safekeepers have elected such a leader, the files stay untouched, because they may hold the only copy of some WAL.
  */
 import assert from 'node:assert/strict';
-import { randomBytes } from 'node:crypto';
+import { randomBytes, randomUUID } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { mkdir, readdir, rename, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
@@ -21,6 +21,7 @@ import type { RepairRequest, RebuildRequest, TimelineIdentity } from '../api/saf
 import type {
   CreateRequest,
   PageserverFeedback,
+  TimelineList,
   TimelineProgress,
   TimelineWalStatus,
   WalUpload,
@@ -97,6 +98,7 @@ export class Timelines {
   readonly #forgotLeasesAtMs: number | undefined;
   readonly #timelines = new Map<string, Timeline>();
   readonly #byId = new Map<string, Timeline>();
+  #listed: Required<TimelineList> = { id: randomUUID(), timelines: [] };
   readonly #tombstones = new Set<string>();
   /** The reason why each corrupt timeline could not be loaded. */
   readonly #damaged = new Map<string, string>();
@@ -350,6 +352,14 @@ export class Timelines {
     return Array.from(this.#timelines.values())
       .filter((timeline) => !timeline.isDamaged)
       .map(progressOf);
+  }
+
+  /** Like `list`, but leaves the timelines out if they equal those of the earlier result with the ID `knownId`. */
+  listUnless(knownId: string): TimelineList {
+    const [timelines, before] = [this.list(), this.#listed.timelines];
+    if (timelines.length !== before.length || timelines.some((each, at) => !isSameProgress(each, before[at]!)))
+      this.#listed = { id: randomUUID(), timelines };
+    return knownId === this.#listed.id ? { id: knownId } : this.#listed;
   }
 
   /** Records a pageserver's feedback. Entries for unknown timelines are ignored. */
@@ -615,6 +625,11 @@ export class Timelines {
 export function progressOf(timeline: Timeline): TimelineProgress {
   const { tenantId, timelineId } = timeline.identity;
   return { tenantId, timelineId, commitLsn: timeline.commitLsn, flushLsn: timeline.flushLsn };
+}
+
+function isSameProgress(a: TimelineProgress, b: TimelineProgress): boolean {
+  const isSameTimeline = a.timelineId === b.timelineId && a.tenantId === b.tenantId;
+  return isSameTimeline && a.commitLsn === b.commitLsn && a.flushLsn === b.flushLsn;
 }
 
 function nameIn(control: ControlFile): string {
