@@ -25,14 +25,13 @@ export async function manyProjects({ quick }: { readonly quick: boolean }): Prom
   };
   const [small, large] = [await start(), await start()];
   const projects = `${projectCount.toLocaleString('en')} projects`;
-  const idle = async (when: string): Promise<Row> => {
-    const seconds = quick ? 10 : 120;
-    await sleep(seconds * 1000); // Storage first finishes its uploads.
-    const before = processTreeCpuSeconds(large.platform.pid);
-    await sleep(seconds * 1000);
-    const strata = (100 * (processTreeCpuSeconds(large.platform.pid) - before)) / seconds;
+  const idleMs = quick ? 10_000 : 120_000;
+  const cpu = async (when: string, period: Promise<unknown>): Promise<Row> => {
+    const [before, startMs] = [processTreeCpuSeconds(large.platform.pid), performance.now()];
+    await period;
+    const strata = (100_000 * (processTreeCpuSeconds(large.platform.pid) - before)) / (performance.now() - startMs);
     return {
-      question: `idle CPU, ${projects}, ${when}`,
+      question: `CPU, ${projects}, ${when}`,
       unit: '% of a core',
       vanilla: undefined,
       isRate: false,
@@ -59,15 +58,29 @@ export async function manyProjects({ quick }: { readonly quick: boolean }): Prom
     CONCURRENCY,
     async (name) => void (await createProject(large.platform, name)),
   );
-  const rows = [await idle('after creating them')];
+  const rows = [
+    await cpu('while storage writes their last changes', quick ? sleep(idleMs) : flushed(large.platform)),
+    await cpu('idle after that', sleep(idleMs)),
+  ];
   await large.platform.stop();
   await large.platform.start();
-  rows.push(await idle('after a restart'), ...(await compareBoth(projects)));
+  await sleep(idleMs);
+  rows.push(await cpu('idle after a restart', sleep(idleMs)), ...(await compareBoth(projects)));
   await forEachLimited(names(branchCount), CONCURRENCY, async (name) => {
     const body = { branch: { name }, endpoints: [{ type: 'read_write' }] };
     await post(large.platform, `/projects/${large.created.project.id}/branches`, body);
   });
   return [...rows, ...(await compareBoth(`${projects} and ${branchCount.toLocaleString('en')} branches`))];
+}
+
+/** Resolves when the pageserver has flushed and uploaded every change. It keeps one in memory for five minutes. */
+async function flushed({ httpPort, apiKey }: TestPlatform): Promise<void> {
+  const headers = { authorization: `Bearer ${apiKey}` };
+  for (;;) {
+    await sleep(30_000);
+    const metrics = await (await fetch(`http://127.0.0.1:${httpPort}/metrics`, { headers })).text();
+    if (metrics.match(/^strata_(unwritten_pages|object_store_pending)_bytes\S* 0$/gm)?.length === 2) return;
+  }
 }
 
 function names(count: number): string[] {
