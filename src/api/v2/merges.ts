@@ -303,11 +303,7 @@ const { db_name, rows, prefer, rules, default_rules, resolve, source_lsn, max_wa
 
 const interrupted = described(enumOf('repeat', 'skip'), 'What to do with the interrupted statement of a script');
 
-const reviewOptions = typed<
-  Pick<MergeOptions, 'db_name' | 'rows' | 'prefer' | 'rules' | 'default_rules' | 'resolve' | 'source_lsn'> & {
-    readonly interrupted?: Static<typeof interrupted>;
-  }
->(exactObject({ db_name, rows, prefer, rules, default_rules, resolve, source_lsn, interrupted }));
+const reviewOptions = exactObject({ db_name, rows, prefer, rules, default_rules, resolve, source_lsn, interrupted });
 export type ReviewOptions = Static<typeof reviewOptions>;
 
 const reviewResponse = record(mergeFields, {
@@ -346,18 +342,8 @@ const repairFields = {
   ),
   ...{ db_name, prefer, rules, resolve },
 };
-const revertOptions = typed<
-  Pick<MergeOptions, 'db_name' | 'prefer' | 'rules' | 'resolve' | 'lsn'> &
-    Pick<MergeOptions, 'preview' | 'rows' | 'max_wait_ms' | 'preserve_under_name'> & {
-      readonly commit_id?: string;
-      readonly since?: string;
-      readonly until?: string;
-      readonly tables?: MergeOptions['cherry_pick'];
-      readonly confirm_unreverted?: boolean;
-    }
->(exactObject({ ...repairFields, preview: flag, rows, max_wait_ms, preserve_under_name }));
+const revertOptions = exactObject({ ...repairFields, preview: flag, rows, max_wait_ms, preserve_under_name });
 export type RevertOptions = Static<typeof revertOptions>;
-const repairOptions = typed<Pick<RevertOptions, keyof typeof repairFields>>(exactObject(repairFields));
 
 const revertResponse = record(
   {
@@ -402,7 +388,7 @@ export const mergeRoutes = {
     summary:
       'Get a psql script that reverts a commit or a time range on the source of a followed branch. ' +
       'Fails with 409 if there are conflicts.',
-    body: exactObject({ revert: repairOptions }, ['revert']),
+    body: exactObject({ revert: exactObject(repairFields) }, ['revert']),
     contentType: 'application/sql',
     response: text,
   },
