@@ -1,6 +1,7 @@
 /** The operations on the shards of a branch (docs/internals/sharding.md). A branch runs one operation at a time. */
 import type { Job } from '../../api/jobs/job.ts';
 import type { Declaration } from '../../api/shards/layout.ts';
+import type { ShardChange } from '../../api/v2/shards.ts';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import { counters, histograms } from '../../base/metrics.ts';
@@ -26,9 +27,7 @@ const CLEANUP_CONCURRENCY = 4;
 const changes = counters('strata_shard_changes_total', 'Splits and undos of shards, by result', ['kind', 'result']);
 const pauses = histograms('strata_shard_pause_seconds', 'How long a split or an undo paused writes', ['kind']);
 
-export interface LayoutChange extends Switched {
-  readonly durationMs: number;
-}
+export type LayoutChange = Pick<ShardChange, 'pause_ms' | 'duration_ms'>;
 
 export class Shards {
   readonly monitor: ShardMonitor;
@@ -121,9 +120,9 @@ export class Shards {
     });
     changes.of(kind, 'finished').value++;
     pauses.of(kind).observe(pauseMs / 1000);
-    const result = { pauseMs, durationMs: performance.now() - startedMs };
-    this.#parts.context.log.info({ branchId, kind, ...result }, 'changed the shards of a branch');
-    return result;
+    const durationMs = performance.now() - startedMs;
+    this.#parts.context.log.info({ branchId, kind, pauseMs, durationMs }, 'changed the shards of a branch');
+    return { pause_ms: Math.round(pauseMs), duration_ms: Math.round(durationMs) };
   }
 
   async #operation<T>(

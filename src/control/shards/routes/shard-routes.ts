@@ -1,5 +1,5 @@
 /** The routes for the shards of a branch. Neon's API has none. */
-import type { ShardChange, ShardList, ShardSummary } from '../../../api/v2/shards.ts';
+import type { ShardList, ShardSummary } from '../../../api/v2/shards.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { within } from '../../../base/time-limit.ts';
 import type { Control } from '../../control.ts';
@@ -15,12 +15,8 @@ export function registerShards({ serve, control }: ApiScope): void {
   type Params = { readonly project: string; readonly branch: string };
   const list = ({ project, branch }: Params, hasSizes = true) =>
     listShards(control, branches.get(project, branch), hasSizes);
-  const changed = async (params: Params, { pauseMs, durationMs }: LayoutChange): Promise<ShardChange> => ({
-    // Omit the shard sizes from the response, because reading them can take longer than the shard operation itself.
-    ...(await list(params, false)),
-    pause_ms: Math.round(pauseMs),
-    duration_ms: Math.round(durationMs),
-  });
+  // Omit the shard sizes from the response, because reading them can take longer than the shard operation itself.
+  const changed = async (params: Params, change: LayoutChange) => ({ ...(await list(params, false)), ...change });
 
   serve('GET /projects/:project/branches/:branch/shards', ({ params }) => list(params));
 
