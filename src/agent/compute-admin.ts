@@ -6,7 +6,8 @@ import type {
   IcuCollations,
   UpgradeInventory,
 } from '../api/agent.ts';
-import type { CatalogChange, CatalogSpec, ClusterCatalog, DescribedTable } from '../api/control.ts';
+import type { CatalogChange, CatalogSpec, ClusterCatalog } from '../api/control.ts';
+import type { DescribedTable } from '../api/v2/diffs.ts';
 import type { SummarizeCopy } from '../api/follow/follower.ts';
 import type { ConditionResult, RowLookup, RowResult } from '../api/history/past-queries.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';

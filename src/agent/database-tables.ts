@@ -2,7 +2,7 @@
  * Describes a database's tables in the format of Neon's API: columns, keys and foreign keys. Like pg_dump, it omits
  * members of extensions.
  */
-import type { DescribedTable } from '../api/control.ts';
+import type { DescribedTable } from '../api/v2/diffs.ts';
 import type { Compute } from '../compute/compute.ts';
 
 /**

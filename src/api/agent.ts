@@ -14,7 +14,6 @@ import type {
   ComputeExitListener,
   ComputeNode,
   ComputeSpec,
-  DescribedTable,
   SqlAnswerer,
   StartedCompute,
 } from './control.ts';
@@ -38,7 +37,7 @@ import type {
   ShardResult,
 } from './row-comparison.ts';
 import type { ComputeShards } from './shards/service.ts';
-import type { DatabaseObjects } from './v2/diffs.ts';
+import type { DatabaseObjects, DescribedTable } from './v2/diffs.ts';
 import type { ScriptRunner } from './scripts/script-runner.ts';
 import type { PgBuild, PgBuildName } from './settings/pg-builds.ts';
 import type { Recording } from './v2/rehearsal/recordings.ts';

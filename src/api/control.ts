@@ -545,14 +545,6 @@ export interface NodesQuestion {
   readonly kind: 'nodes';
 }
 
-/** A table's description, in the format of Neon's API. */
-export interface DescribedTable {
-  readonly schema: string;
-  readonly name: string;
-  readonly columns: readonly object[];
-  readonly constraints: readonly object[];
-}
-
 export interface SqlAnswer {
   readonly rows: readonly object[];
   /** Messages for the user who called one of Strata's SQL functions to compare branches. */

@@ -23,7 +23,6 @@ import type {
   ClusterCatalog,
   ComputeExitListener,
   ComputeSpec,
-  DescribedTable,
   Isolation,
   NewImport,
   NewTimeline,
@@ -49,7 +48,7 @@ import type { PlatformConfinement } from '../../src/api/settings/confinement.ts'
 import type { HostMemory } from '../../src/api/settings/host-resources.ts';
 import { PRELOAD_LIBRARIES, type PreloadLibrary } from '../../src/api/settings/preload-libraries.ts';
 import type { ComparisonReader, MergeOutcome, RowComparison } from '../../src/api/row-comparison.ts';
-import type { DatabaseObjects, ObjectDifference } from '../../src/api/v2/diffs.ts';
+import type { DatabaseObjects, DescribedTable, ObjectDifference } from '../../src/api/v2/diffs.ts';
 import type { RoleLogin, RunningCompute } from '../../src/api/wake.ts';
 import { StrataError } from '../../src/base/errors.ts';
 import { createLog } from '../../src/base/log.ts';

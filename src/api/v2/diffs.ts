@@ -136,7 +136,9 @@ const comparedFields = {
 const comparisonQuery = object(comparedFields);
 export type ComparisonQuery = Static<typeof comparisonQuery>;
 
+/** A table's description, in the format of Neon's API. */
 const describedTable = record({ schema: text, name: text, columns: list(anyObject), constraints: list(anyObject) });
+export type DescribedTable = Static<typeof describedTable>;
 
 export const diffRoutes = {
   'GET /projects/:project/branches/:branch/schema': {

@@ -3,7 +3,7 @@
  * temporary internal branch.
  */
 import { createTwoFilesPatch, FILE_HEADERS_ONLY } from 'diff';
-import type { DescribedTable } from '../../api/control.ts';
+import type { DescribedTable } from '../../api/v2/diffs.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
