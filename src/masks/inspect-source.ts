@@ -7,8 +7,9 @@ import type {
   MaskInspection,
   ReviewedTable,
 } from '../api/masker/masker.ts';
-import { NO_SUCH_OBJECT } from '../api/masks/problems.ts';
-import { type MaskProblem, type MaskRule, NEWEST_MASK_VERSION, PLAUSIBLE_KINDS } from '../api/masks/rules.ts';
+import { NO_SUCH_OBJECT } from '../api/v2/masks/problems.ts';
+import { type MaskRule, NEWEST_MASK_VERSION, PLAUSIBLE_KINDS } from '../api/masks/rules.ts';
+import type { MaskProblem } from '../api/v2/masks/masks.ts';
 import type { Cells } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import type { UserPrivileges } from '../merge/core/user-privileges.ts';

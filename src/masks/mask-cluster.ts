@@ -11,7 +11,7 @@ import {
   type MaskRefresh,
   type MaskWatcher,
 } from '../api/masker/masker.ts';
-import { rejectProblems } from '../api/masks/problems.ts';
+import { rejectProblems } from '../api/v2/masks/problems.ts';
 import { StrataError } from '../base/errors.ts';
 import type { UserPrivileges } from '../merge/core/user-privileges.ts';
 import { CopyJournal } from './core/copy-journal.ts';

@@ -1,7 +1,7 @@
 /** Writes suggested rules into a new or an existing rules file. Existing rules and comments do not change. */
 import { type Document, isAlias, isMap, isScalar, type Node, Pair, parseDocument, Scalar, visit, YAMLMap } from 'yaml';
 import { joinName, parseRules, type WrittenRule } from '../masks/rules-document.ts';
-import type { SuggestedColumn, SuggestedTable } from '../masks/suggestions.ts';
+import type { SuggestedColumn, SuggestedTable } from '../v2/masks/masks.ts';
 import { type RulesFile, tableKey, withLineFeeds, YAML_OPTIONS } from './rules-file.ts';
 
 export interface Draft {

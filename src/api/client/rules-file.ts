@@ -11,8 +11,8 @@ import {
   tableNamed,
   type WrittenRule,
 } from '../masks/rules-document.ts';
-import { firstProblems } from '../masks/problems.ts';
-import type { RuleProblem } from '../v2/masks/masks.ts';
+import { firstProblems } from '../v2/masks/problems.ts';
+import type { MaskProblem } from '../v2/masks/masks.ts';
 import { CliError } from '../../base/cli-error.ts';
 
 export const YAML_OPTIONS = { schema: 'failsafe', merge: true, logLevel: 'error' } as const;
@@ -58,7 +58,7 @@ export class RulesFile {
   }
 
   /** Returns true if the problem concerns a column that has no rule only because its rule cannot be read. */
-  isOfBadRule({ database, schema, table, column }: Omit<RuleProblem, 'kind'>): boolean {
+  isOfBadRule({ database, schema, table, column }: Omit<MaskProblem, 'kind'>): boolean {
     return this.#badColumns.some(([, badDatabase, , key, badColumn]) => {
       const named = tableNamed(key!)!;
       return badDatabase === database && named.schema === schema && named.name === table && badColumn === column;
@@ -66,13 +66,13 @@ export class RulesFile {
   }
 
   /** Formats a problem that the platform found, with the line of the rule, or of its table if the rule is missing. */
-  describe({ columns = [], ...problem }: Omit<RuleProblem, 'kind'>): string {
+  describe({ columns = [], ...problem }: Omit<MaskProblem, 'kind'>): string {
     const lines = columns.map((column) => this.#lines.linePos(this.#offsetOfRule({ ...problem, column })).line);
     const suffix = new Set(lines).size > 1 ? ` (lines ${lines.join(', ')})` : '';
     return this.#error(this.#offsetOfRule(problem), problem.message + suffix).message;
   }
 
-  #offsetOfRule({ database, schema, table, column, is_filter: isFilter }: Omit<RuleProblem, 'kind'>): number {
+  #offsetOfRule({ database, schema, table, column, is_filter: isFilter }: Omit<MaskProblem, 'kind'>): number {
     const section = isFilter === true ? 'filters' : 'tables';
     const key = table === undefined ? undefined : tableKey(this.#yaml, database, schema!, table, section);
     const path = ['databases', database, ...(key === undefined ? [] : [section, key, ...(column ? [column] : [])])];

@@ -4,9 +4,9 @@
  */
 import type { ClusterCatalog, ComputeSpec } from '../control.ts';
 import type { RowComparison } from '../row-comparison.ts';
-import type { MaskProblem, MaskRule, MaskRules, MaskVersion, MaskWarning } from '../masks/rules.ts';
+import type { MaskRule, MaskRules, MaskVersion } from '../masks/rules.ts';
 import type { SeedRequest, SeedsByDatabase } from '../masks/seeds.ts';
-import type { SuggestedTable } from '../masks/suggestions.ts';
+import type { MaskProblem, MaskWarning, RulesPreview, SuggestedTable } from '../v2/masks/masks.ts';
 
 export interface ComputeMasker {
   /** Checks rules against a running compute of the source, and describes its tables. Writes nothing. */
@@ -174,25 +174,10 @@ export interface PreviewRequest {
   readonly rowCount: number;
 }
 
-export interface MaskPreview {
-  readonly database: string;
-  readonly schema: string;
-  readonly table: string;
-  readonly columns: readonly {
-    readonly name: string;
-    readonly type: string;
-    readonly rule: MaskRule['kind'];
-    readonly values: readonly (string | null)[];
-    readonly originals?: readonly (string | null)[];
-  }[];
-  /** Why other columns are missing. */
-  readonly problems: readonly MaskProblem[];
-}
-
 export interface InspectedSource {
   /** The results of `trial` and `preview`. An agent of an earlier release ignores both requests. */
   readonly warnings?: readonly MaskWarning[];
-  readonly preview?: MaskPreview;
+  readonly preview?: RulesPreview;
   readonly suggestions?: readonly SuggestedTable[];
   readonly problems: readonly MaskProblem[];
   /** The tables that need rules. Partitions and the tables of extensions are not listed. */

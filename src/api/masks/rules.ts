@@ -165,29 +165,3 @@ export interface MaskRules {
   readonly reference?: string;
   readonly databases: readonly DatabaseRules[];
 }
-
-/** A reason why rules cannot be applied. It never contains a value from the source. */
-export interface MaskProblem {
-  /** `missing`: a column or table has no rule. `replaced`: the rule was written for an earlier column of that name. */
-  readonly kind: 'missing' | 'unknown' | 'replaced' | 'invalid';
-  readonly database: string;
-  readonly schema?: string;
-  readonly table?: string;
-  readonly column?: string;
-  /** The constraint or index that masked values violate, and the columns whose rules are at fault. */
-  readonly constraint?: string;
-  readonly columns?: readonly string[];
-  /** True if the table's filter is at fault. The message can then quote a part of it. */
-  readonly is_filter?: boolean;
-  /** A complete message, with the object's name and a hint. */
-  readonly message: string;
-}
-
-/** A finding that does not stop a copy. It never contains a value from the source. */
-export interface MaskWarning extends Omit<MaskProblem, 'kind'> {
-  /**
-   * `exposed`: a kept column has values that are masked elsewhere. `uncertain`: a check failed that a copy or refresh
-   * can pass. `incomplete`: something was not checked.
-   */
-  readonly kind: 'exposed' | 'uncertain' | 'incomplete';
-}

@@ -1,5 +1,6 @@
 /** Describes a draft of masking rules. */
-import { byImportance, type Risk, type SuggestedColumn } from '../../api/masks/suggestions.ts';
+import { byImportance, type Risk } from '../../api/masks/suggestions.ts';
+import type { SuggestedColumn } from '../../api/v2/masks/masks.ts';
 import { formatCount } from '../../base/format.ts';
 
 const LISTED_MAX = 40;

@@ -1,8 +1,8 @@
 /** What the commands for masked branches share: checking a rules file, and describing the state of a branch. */
 import { resolve } from 'node:path';
-import { firstProblems } from '../../api/masks/problems.ts';
+import { firstProblems } from '../../api/v2/masks/problems.ts';
 import type { BranchParams } from '../../api/v2/client-helpers.ts';
-import type { Masking, MaskRun, RuleProblem, RuleWarning } from '../../api/v2/masks/masks.ts';
+import type { Masking, MaskProblem, MaskRun, MaskWarning } from '../../api/v2/masks/masks.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatAgo, formatCount, quoteForShell } from '../../base/format.ts';
@@ -23,9 +23,9 @@ export async function readRules(context: CliContext, path: string, { skipsBadRul
 
 interface CheckOptions {
   /** Selects the problems that do not matter. */
-  readonly isIgnored?: (problem: RuleProblem) => boolean;
+  readonly isIgnored?: (problem: MaskProblem) => boolean;
   /** If set, the rules are also tried on a sample. */
-  readonly onSampled?: (problems: readonly RuleProblem[], warnings: readonly RuleWarning[]) => void;
+  readonly onSampled?: (problems: readonly MaskProblem[], warnings: readonly MaskWarning[]) => void;
 }
 
 /** Throws unless the rules fit the source branch. */

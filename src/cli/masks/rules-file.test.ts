@@ -1,7 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { parseRules } from '../../api/masks/rules-document.ts';
-import type { SuggestedTable } from '../../api/masks/suggestions.ts';
+import type { SuggestedTable } from '../../api/v2/masks/masks.ts';
 import { draftRules } from '../../api/client/rules-draft.ts';
 import { RulesFile } from '../../api/client/rules-file.ts';
 

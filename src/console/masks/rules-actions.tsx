@@ -5,7 +5,7 @@ import { Link } from 'wouter-preact';
 import { RulesFile } from '../../api/client/rules-file.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
-import type { Masking, MaskRun, RuleProblem } from '../../api/v2/masks/masks.ts';
+import type { Masking, MaskProblem, MaskRun } from '../../api/v2/masks/masks.ts';
 import { formatCount } from '../../base/format.ts';
 import { useAccess } from '../access.ts';
 import { api } from '../api.ts';
@@ -23,7 +23,7 @@ import { useUnmaskedColumns } from './unmasked-columns.tsx';
 const FINDINGS_MAX = 100;
 const DEFAULT_INTERVAL_SECONDS = 3600;
 
-type Finding = Omit<RuleProblem, 'kind'>;
+type Finding = Omit<MaskProblem, 'kind'>;
 
 interface Options {
   readonly name: string;

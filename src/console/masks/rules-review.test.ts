@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { RulesFile } from '../../api/client/rules-file.ts';
 import { parseRules } from '../../api/masks/rules-document.ts';
-import type { SuggestedColumn, SuggestedTable } from '../../api/masks/suggestions.ts';
+import type { SuggestedColumn, SuggestedTable } from '../../api/v2/masks/masks.ts';
 import { SavedDrafts } from '../saved-drafts.ts';
 import { RulesReview } from './rules-review.ts';
 

@@ -20,7 +20,8 @@ import {
 import { draftRules, pairOf } from '../../api/client/rules-draft.ts';
 import { readRule, RulesFile, YAML_OPTIONS } from '../../api/client/rules-file.ts';
 import { joinName, type RulesDocument, tableNamed, type WrittenRule } from '../../api/masks/rules-document.ts';
-import { type Risk, RISKS, type SuggestedColumn, type SuggestedTable } from '../../api/masks/suggestions.ts';
+import { type Risk, RISKS } from '../../api/masks/suggestions.ts';
+import type { SuggestedColumn, SuggestedTable } from '../../api/v2/masks/masks.ts';
 
 export const RULES_FILE = 'masks.yaml';
 

@@ -3,10 +3,10 @@
  */
 import { randomUUID } from 'node:crypto';
 import type { InspectedSource, InspectedTable, MaskInspection, MaskJob } from '../../api/masker/masker.ts';
-import { rejectProblems } from '../../api/masks/problems.ts';
+import { rejectProblems } from '../../api/v2/masks/problems.ts';
 import { joinName, parseRule, splitName } from '../../api/masks/rules-document.ts';
-import type { MaskProblem, MaskRules, MaskWarning } from '../../api/masks/rules.ts';
-import type { MaskedTable, PreviewOptions, RulesPreview } from '../../api/v2/masks/masks.ts';
+import type { MaskRules } from '../../api/masks/rules.ts';
+import type { MaskedTable, MaskProblem, MaskWarning, PreviewOptions, RulesPreview } from '../../api/v2/masks/masks.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import {

@@ -2,7 +2,8 @@
  * Reads the reference that masking rules name. It is read once, and its digests are stored with the rules, so later
  * writes to its branch, and its deletion, change nothing.
  */
-import type { MaskRules, MaskWarning } from '../../api/masks/rules.ts';
+import type { MaskRules } from '../../api/masks/rules.ts';
+import type { MaskWarning } from '../../api/v2/masks/masks.ts';
 import type { SeedRequest, SeedsByDatabase } from '../../api/masks/seeds.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Access } from '../access/access.ts';

@@ -6,7 +6,7 @@
  */
 import { DatabaseError } from 'pg';
 import type { InspectedSource, MaskInspection } from '../../api/masker/masker.ts';
-import type { MaskProblem, MaskWarning } from '../../api/masks/rules.ts';
+import type { MaskProblem, MaskWarning } from '../../api/v2/masks/masks.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatCount } from '../../base/format.ts';
 import { rejectUnguardedFunctions } from '../../merge/core/dump-privileges.ts';

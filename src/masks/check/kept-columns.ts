@@ -1,5 +1,5 @@
 /** Warns of the kept columns of a database that contain values which its rules mask elsewhere. */
-import type { MaskWarning } from '../../api/masks/rules.ts';
+import type { MaskWarning } from '../../api/v2/masks/masks.ts';
 import type { Cells } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatCount } from '../../base/format.ts';

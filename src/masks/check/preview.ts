@@ -1,5 +1,6 @@
 /** Shows what the rules make of some rows of one table. */
-import type { MaskInspection, MaskPreview, PreviewRequest } from '../../api/masker/masker.ts';
+import type { MaskInspection, PreviewRequest } from '../../api/masker/masker.ts';
+import type { RulesPreview } from '../../api/v2/masks/masks.ts';
 import { joinName } from '../../api/masks/rules-document.ts';
 import { type DatabaseRules, type MaskRule, type MaskRules, NEWEST_MASK_VERSION } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -26,7 +27,7 @@ export async function previewRules(
   rights: UserPrivileges,
   { rules, secret, withOriginals = false }: MaskInspection,
   request: PreviewRequest,
-): Promise<MaskPreview> {
+): Promise<RulesPreview> {
   await using sessions = new Sessions(rights);
   const { database, table, column } = await subjectOf(sessions, cluster, rules, request);
   let own = rulesFor(rules, database);

@@ -3,7 +3,8 @@
  * rule gets one that reads none of its values. A column for which no such rule exists still stops the refresh.
  */
 import type { Client } from 'pg';
-import type { DatabaseRules, MaskProblem, MaskRule, MaskVersion, TableRules } from '../../api/masks/rules.ts';
+import type { DatabaseRules, MaskRule, MaskVersion, TableRules } from '../../api/masks/rules.ts';
+import type { MaskProblem } from '../../api/v2/masks/masks.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { rejectionOf } from '../core/sessions.ts';
 import { isLabel } from '../core/harmless-texts.ts';

@@ -4,7 +4,8 @@
  */
 import type { Client } from 'pg';
 import type { AppliedFilter, ReviewedTable } from '../../api/masker/masker.ts';
-import type { MaskProblem, RowFilter } from '../../api/masks/rules.ts';
+import type { RowFilter } from '../../api/masks/rules.ts';
+import type { MaskProblem } from '../../api/v2/masks/masks.ts';
 import { keyOf, nameOf, type Relation } from './catalog.ts';
 import { analyzeCondition } from './conditions.ts';
 import { type DatabasePlan, problemOf, type TablePlan } from './mask-plan.ts';

@@ -3,17 +3,17 @@
  * copied unmasked by default.
  */
 import { isDeepStrictEqual } from 'node:util';
-import { NO_RULE, NO_SUCH_OBJECT } from '../../api/masks/problems.ts';
+import { NO_RULE, NO_SUCH_OBJECT } from '../../api/v2/masks/problems.ts';
 import {
   alternativesOf,
   type DatabaseRules,
   finalRulesOf,
   isDocumentRule,
-  type MaskProblem,
   type MaskRule,
   type MaskVersion,
   type TableRules,
 } from '../../api/masks/rules.ts';
+import type { MaskProblem } from '../../api/v2/masks/masks.ts';
 import type { SeedColumn, SeedTable } from '../../api/masks/seeds.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { isComputed, misfitOf, valueMask, type ValueShape } from '../values/value-mask.ts';

@@ -5,7 +5,8 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { MaskJob, ReviewedColumn, ReviewedTable } from '../../api/masker/masker.ts';
-import type { DatabaseRules, MaskProblem } from '../../api/masks/rules.ts';
+import type { DatabaseRules } from '../../api/masks/rules.ts';
+import type { MaskProblem } from '../../api/v2/masks/masks.ts';
 import { blankTest } from './blanks.ts';
 import { type Column, keyOf, nameOf, type Table } from './catalog.ts';
 import { rulesFor } from './check-rules.ts';

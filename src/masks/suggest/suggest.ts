@@ -5,7 +5,7 @@
 import type { Client } from 'pg';
 import type { MaskRules } from '../../api/masks/rules.ts';
 import { writeRule } from '../../api/masks/rules-document.ts';
-import type { SuggestedTable } from '../../api/masks/suggestions.ts';
+import type { SuggestedTable } from '../../api/v2/masks/masks.ts';
 import type { UserPrivileges } from '../../merge/core/user-privileges.ts';
 import { Sessions, USERS_PATH } from '../core/sessions.ts';
 import type { Cluster } from '../mask-cluster.ts';

@@ -73,18 +73,28 @@ const problemFields = {
   column: text,
   constraint: described(text, 'The constraint or index that masked values violate'),
   columns: described(list(text), 'The columns whose rules are at fault'),
+  /** The message about a filter can quote a part of it. */
   is_filter: described(flag, "True if the table's filter is at fault"),
 };
+/**
+ * A reason why rules cannot be applied. `missing`: a column or table has no rule. `replaced`: the rule was written for
+ * an earlier column of that name. The message has the object's name and a hint, but never a value from the source.
+ */
 const problem = record(
   { kind: enumOf('missing', 'unknown', 'replaced', 'invalid'), database: text, message: text },
   problemFields,
 );
-export type RuleProblem = Static<typeof problem>;
+export type MaskProblem = Static<typeof problem>;
+/**
+ * A finding that does not stop a copy. It never contains a value from the source. `exposed`: a kept column has values
+ * that are masked elsewhere. `uncertain`: a check failed that a copy or refresh can pass. `incomplete`: something was
+ * not checked.
+ */
 const warning = record(
   { kind: enumOf('exposed', 'uncertain', 'incomplete'), database: text, message: text },
   problemFields,
 );
-export type RuleWarning = Static<typeof warning>;
+export type MaskWarning = Static<typeof warning>;
 
 const previewOptions = exactObject(
   {
@@ -121,10 +131,17 @@ const suggestedColumn = record(
   { name: text, type: text, rule: typed<WrittenRule>(anyOf(text, anyObject, list(anyOf(text, anyObject)))) },
   { doubt: described(text, 'Why a person must check this rule'), risk, note: text },
 );
+export type SuggestedColumn = Static<typeof suggestedColumn>;
+/**
+ * The drafted rules of a table, as the worker returns them and the API shows them. They can quote codes and keys that
+ * consist of known words, constants of the schema, and a most common digit or boolean, but no other sampled value.
+ * The columns have rules even if the table can be left empty. A `doubt` comes with a `risk`.
+ */
 const suggestedTable = record(
   { database: text, schema: text, name: text, columns: list(suggestedColumn) },
   { is_empty: described(flag, 'True if the table needs no rows'), note: text },
 );
+export type SuggestedTable = Static<typeof suggestedTable>;
 const decision = record({ database: text, schema: text, table: text, column: text, risk, reason: text });
 
 const maskedColumn = record({

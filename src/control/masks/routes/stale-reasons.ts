@@ -2,7 +2,7 @@
  * Explains why a masked branch lacks recent data, to callers who may not see the error of a refresh. A reason has only
  * fixed texts and counts. Names of columns are added for a caller who may read the source's schema.
  */
-import { missingRulesIn } from '../../../api/masks/problems.ts';
+import { missingRulesIn } from '../../../api/v2/masks/problems.ts';
 import type { Masking, StaleReason } from '../../../api/v2/masks/masks.ts';
 import { formatCount, formatDuration } from '../../../base/format.ts';
 import type { Access } from '../../access/access.ts';

@@ -1,6 +1,6 @@
 /** The error for rules that cannot be applied. A failed refresh stores only its text, so this file also reads it. */
-import { StrataError } from '../../base/errors.ts';
-import type { MaskProblem } from './rules.ts';
+import { StrataError } from '../../../base/errors.ts';
+import type { MaskProblem } from './masks.ts';
 
 export const NO_RULE = 'has no rule: add one, or "keep" to copy its values';
 export const NO_SUCH_OBJECT = 'does not exist: remove its rule';
