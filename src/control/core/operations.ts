@@ -60,10 +60,15 @@ export class Operations implements JobRunner {
     return this.#insert(kind, JOB_KINDS[kind].action, refs, status);
   }
 
-  async perform<T>(kind: JobKind, refs: JobRefs, work: (job: Job) => Promise<T>): Promise<T> {
+  /** Like `begin`, for a job that writes no metadata beforehand. */
+  beginAlone(kind: JobKind, refs: JobRefs): string {
     // An earlier release recovers this action by only marking it as failed. Under `create_branch`, it would create the
     // branch again, and remove it after an error.
-    return this.run(this.#insert(kind, 'apply_schema_from_branch', refs, 'running'), work);
+    return this.#insert(kind, 'apply_schema_from_branch', refs, 'running');
+  }
+
+  async perform<T>(kind: JobKind, refs: JobRefs, work: (job: Job) => Promise<T>): Promise<T> {
+    return this.run(this.beginAlone(kind, refs), work);
   }
 
   #insert(kind: JobKind, action: OperationAction, refs: JobRefs, status: OperationRow['status']): string {

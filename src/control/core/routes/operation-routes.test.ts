@@ -51,3 +51,27 @@ test('ended operations expire in batches, and running or recent ones stay', asyn
   operations.deleteExpired();
   assert.deepEqual(ids(), [running, recent]);
 });
+
+test('a job of a client ends with the outcome that it reports, or fails if it stops reporting', async (t) => {
+  await using api = new Api();
+  const { metadata } = api.world.control.context;
+  const begin = async () => (await api.ok(201, 'POST', '/operations', { kind: 'backup' }))['operation'] as Json;
+  const outcome = ({ id }: Json) => {
+    const { action, status, error } = metadata.byId('operations', String(id))!;
+    assert.equal(action, 'apply_schema_from_branch');
+    return [status, error];
+  };
+  t.mock.timers.enable({ apis: ['setTimeout'] });
+  const [finished, failed, silent] = [await begin(), await begin(), await begin()];
+  assert.equal(silent['cancellable'], true);
+  await api.ok(200, 'POST', `/operations/${String(finished['id'])}/end`, {});
+  await api.ok(200, 'POST', `/operations/${String(failed['id'])}/end`, { error: 'no space' });
+  t.mock.timers.tick(60_000);
+  t.mock.timers.reset();
+  await api.refused(404, ['not a running job'], 'POST', `/operations/${String(silent['id'])}/end`, {});
+  assert.deepEqual([finished, failed, silent].map(outcome), [
+    ['finished', null],
+    ['failed', 'no space'],
+    ['failed', 'its command no longer reports'],
+  ]);
+});

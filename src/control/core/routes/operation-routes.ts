@@ -1,6 +1,5 @@
 /** API routes for operations. */
 import { ACTIVITIES } from '../../../api/access/activities.ts';
-import { JobCancelled } from '../../../api/jobs/job.ts';
 import type { Operation } from '../../../api/v2/operations.ts';
 import { JOB_KINDS, traitsOf } from '../../../api/jobs/job-kinds.ts';
 import { StrataError } from '../../../base/errors.ts';
@@ -86,35 +85,29 @@ export function registerOperations(api: ApiScope): void {
 /** Serves api/client/client-jobs.ts. Only the key that began a job can report on it. */
 function registerClientJobs({ serve, control }: ApiScope, show: (id: string, access: Access) => Operation): void {
   const { metadata, operations } = control.context;
-  const clients = new Map<string, { keyId: number; timer: NodeJS.Timeout; end(error?: string): Promise<void> }>();
+  const clients = new Map<string, { keyId: number; timer: NodeJS.Timeout }>();
   const clientOf = (id: string, access: Access) => {
     const client = clients.get(id);
     if (client?.keyId === access.key.id) return client;
     throw new StrataError('not-found', `operation ${id} is not a running job of this API key`);
   };
+  const end = (id: string, error: string | undefined): void => {
+    clearTimeout(clients.get(id)?.timer);
+    clients.delete(id);
+    if (error === undefined) operations.finish(id);
+    else operations.fail(id, error);
+  };
 
-  serve('POST /operations', async ({ body: { kind, branch_id: branchId }, access }) => {
+  serve('POST /operations', ({ body: { kind, branch_id: branchId }, access }) => {
     const branch = metadata.byId('branches', branchId ?? null);
     if (branchId === undefined) access.require('platform.manage');
     else if (branch === undefined || !access.may(JOB_KINDS[kind].right, branch))
       throw new StrataError('not-found', `branch ${branchId} does not exist, or you may not manage it`);
-    const [begun, ended] = [Promise.withResolvers<string>(), Promise.withResolvers<string | undefined>()];
-    const done: Promise<void> = operations
-      .perform(kind, { projectId: branch?.project_id, branchId }, async ({ id, signal }) => {
-        const end = (error?: string) =>
-          Promise.resolve(error)
-            .then(ended.resolve)
-            .then(() => done);
-        const timer = setTimeout(ended.resolve, CLIENT_TIMEOUT_MS, 'its command no longer reports').unref();
-        clients.set(id, { keyId: access.key.id, timer, end });
-        begun.resolve(id);
-        const error = await ended.promise;
-        clearTimeout(timer);
-        clients.delete(id);
-        if (error !== undefined) throw signal.aborted ? new JobCancelled(error) : new Error(error);
-      })
-      .catch(begun.reject);
-    return { operation: show(await begun.promise, access) };
+    const { id } = operations.job(operations.beginAlone(kind, { projectId: branch?.project_id, branchId }));
+    const abandon = async () => end(id, 'its command no longer reports');
+    const timer = setTimeout(() => operations.inBackground(`end of operation ${id}`, abandon()), CLIENT_TIMEOUT_MS);
+    clients.set(id, { keyId: access.key.id, timer: timer.unref() });
+    return { operation: show(id, access) };
   });
 
   serve('GET /operations/:operation/heartbeat', ({ params: { operation: id }, query, access }) => {
@@ -123,8 +116,9 @@ function registerClientJobs({ serve, control }: ApiScope, show: (id: string, acc
     return { operation: show(id, access) };
   });
 
-  serve('POST /operations/:operation/end', async ({ params: { operation: id }, body, access }) => {
-    await clientOf(id, access).end(body.error);
+  serve('POST /operations/:operation/end', ({ params: { operation: id }, body, access }) => {
+    clientOf(id, access);
+    end(id, body.error);
     return { operation: show(id, access) };
   });
 }
