@@ -16,7 +16,6 @@ import type { SourceState } from './follow/source-state.ts';
 import type { CommitReader } from './history/commits.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { PgSettings } from './settings/endpoint-settings.ts';
-import type { PlannedRebuild } from './files/rebuilt-wal.ts';
 import type { CommitPoint } from './row-comparison.ts';
 import type {
   ChangesPage,
@@ -35,7 +34,7 @@ import type { RunningCompute } from './wake.ts';
 import type { TimelineTokens } from '../base/trust/credentials.ts';
 import type { PgBuildName } from './settings/pg-builds.ts';
 import type { TimelineUpgrades } from './upgrade/timelines.ts';
-import type { SafekeeperList } from './v2/safekeepers.ts';
+import type { SafekeeperChange, RebuildReport, SafekeeperList } from './v2/safekeepers.ts';
 
 /** A point in history: the state of a timeline with every record that ends at or before `lsn`. */
 export interface BranchPoint {
@@ -564,23 +563,6 @@ export const MEMORY_REASON = 'the host ran short of memory';
 
 export type ComputeExitListener = (endpointId: string, reason: string) => void;
 
-export type SafekeeperChange =
-  | { readonly kind: 'add'; readonly count: number }
-  | { readonly kind: 'remove'; readonly ids: readonly number[] }
-  /** Replaces each of these safekeepers with a new one. */
-  | { readonly kind: 'replace'; readonly ids: readonly number[] };
-
-/**
- * Describes a rebuild of the WAL that was lost with the safekeepers that an operator gave up on. If `isDone` is false,
- * this is a preview, and nothing has been changed.
- */
-export interface SafekeeperRebuild {
-  readonly isDone: boolean;
-  readonly logs: readonly PlannedRebuild[];
-  /** The timelines whose lost WAL cannot be rebuilt for now. */
-  readonly failed: readonly { readonly timelineId: string; readonly reason: string }[];
-}
-
 export interface SafekeeperAdmin {
   list(): Promise<SafekeeperList>;
   /**
@@ -596,7 +578,7 @@ export interface SafekeeperAdmin {
    * `bad-request` for invalid IDs, `conflict` if the safekeepers are reachable or nothing is lost, and `unavailable` if
    * other safekeepers do not respond either.
    */
-  rebuild(ids: readonly number[], acceptsLoss: boolean): Promise<SafekeeperRebuild>;
+  rebuild(ids: readonly number[], acceptsLoss: boolean): Promise<RebuildReport>;
 }
 
 /** `<data-dir>/platform.json`, written when the platform is ready and removed when it stops. */

@@ -85,11 +85,20 @@ test('abandoning safekeepers is refused if no WAL is lost or the wrong ones are 
 test('a WAL rebuild only reports the data loss until the operator accepts it', async () => {
   const { told, lostSafekeepers } = world([1, 2], ['b']);
   const planned = await rebuildWithout(lostSafekeepers, [1, 2], false);
-  assert.deepEqual([planned.isDone, planned.failed, told], [false, [], []]);
-  assert.deepEqual(planned.logs, [{ ...PLAN, timelineId: 'b', heardLsn: 1_200 }]);
+  assert.deepEqual([planned.done, planned.failed, told], [false, [], []]);
+  const log = {
+    timeline_id: 'b',
+    kept_lsn: '0/3E8',
+    last_commit_at: '1970-01-01T00:00:00.005Z',
+    lost_lsn: '0/4B0',
+    source: 'object store',
+    safekeepers: [1, 2],
+    damage: [],
+  };
+  assert.deepEqual(planned.logs, [log]);
   const done = await rebuildWithout(lostSafekeepers, [1, 2], true);
-  assert(done.isDone);
-  assert.deepEqual([done.logs[0]?.timelineId, done.logs[0]?.heardLsn], ['b', 1_200]);
+  assert(done.done);
+  assert.deepEqual(done.logs, [log]);
   assert.deepEqual(told, ['gives up 1,2', 'b is rebuilt']);
 });
 

@@ -13,13 +13,13 @@
  * surviving copy is corrupt, and the command then rebuilds it and accepts the data loss. A rebuild always preserves at
  * least the WAL that the command's preview reported.
  */
-import type { SafekeeperRebuild } from '../api/control.ts';
 import type { PageserverClient } from '../api/pageserver.ts';
 import type { PlannedRebuild, RebuiltLog } from '../api/files/rebuilt-wal.ts';
-import type { SafekeeperList } from '../api/v2/safekeepers.ts';
+import type { RebuildReport, SafekeeperList } from '../api/v2/safekeepers.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import type { LogRebuild } from '../orchestration/quorum/log-rebuild.ts';
+import { formatLsn } from '../postgres/lsn.ts';
 import type { Safekeepers } from './safekeepers.ts';
 
 export interface LostSafekeepersWorld {
@@ -38,7 +38,7 @@ export async function rebuildWithout(
   world: LostSafekeepersWorld,
   ids: readonly number[],
   acceptsLoss: boolean,
-): Promise<SafekeeperRebuild> {
+): Promise<RebuildReport> {
   return world.rebuild.exclusively(async () => {
     const listing = await world.safekeepers.list();
     assertUnreachable(listing, ids);
@@ -55,7 +55,7 @@ export async function rebuildWithout(
         }`,
       );
     }
-    if (!acceptsLoss) return { isDone: false, ...planned };
+    if (!acceptsLoss) return { done: false, logs: planned.logs.map(reported), failed: planned.failed };
     if (ids.length > 0) {
       world.log.warn({ safekeepers: ids }, 'abandoning lost safekeepers');
       await world.safekeepers.abandon(ids);
@@ -68,7 +68,7 @@ export async function rebuildWithout(
       world.onRebuilt(rebuilt);
       return { ...rebuilt, heardLsn: plan?.heardLsn };
     });
-    return { isDone: true, ...done };
+    return { done: true, logs: done.logs.map(reported), failed: done.failed };
   });
 }
 
@@ -107,19 +107,28 @@ function assertUnreachable({ safekeepers, change }: SafekeeperList, ids: readonl
   }
 }
 
-async function each(
-  timelineIds: readonly string[],
-  work: (timelineId: string) => Promise<PlannedRebuild | undefined>,
-): Promise<Pick<SafekeeperRebuild, 'logs' | 'failed'>> {
+async function each(timelineIds: readonly string[], work: (timelineId: string) => Promise<PlannedRebuild | undefined>) {
   const logs: PlannedRebuild[] = [];
-  const failed: { timelineId: string; reason: string }[] = [];
+  const failed: { timeline_id: string; reason: string }[] = [];
   for (const timelineId of timelineIds) {
     try {
       const log = await work(timelineId);
       if (log !== undefined) logs.push(log);
     } catch (error) {
-      failed.push({ timelineId, reason: toStrataError(error).message });
+      failed.push({ timeline_id: timelineId, reason: toStrataError(error).message });
     }
   }
   return { logs, failed };
+}
+
+function reported({ keptLsn, lastCommitMs, heardLsn, damage = [], ...log }: PlannedRebuild) {
+  return {
+    timeline_id: log.timelineId,
+    kept_lsn: formatLsn(keptLsn),
+    last_commit_at: lastCommitMs === undefined ? null : new Date(lastCommitMs).toISOString(),
+    lost_lsn: heardLsn !== undefined && heardLsn > keptLsn ? formatLsn(heardLsn) : null,
+    source: log.source,
+    safekeepers: log.safekeepers,
+    damage: damage.map((each) => ({ ...each, lsn: formatLsn(each.lsn) })),
+  };
 }

@@ -8,7 +8,8 @@
  */
 import { existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
-import type { SafekeeperAdmin, SafekeeperChange } from '../api/control.ts';
+import type { SafekeeperAdmin } from '../api/control.ts';
+import type { SafekeeperChange } from '../api/v2/safekeepers.ts';
 import type { SafekeeperAddress } from '../api/safekeeper.ts';
 import type { SafekeeperDirectory } from '../api/safekeeper-set.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';

@@ -73,17 +73,18 @@ export const fakeSafekeepers: SafekeeperAdmin = {
   change: async () => [1, 2, 3],
   cancel: async () => {},
   rebuild: async () => ({
-    isDone: false,
+    done: false,
     logs: [
       {
-        timelineId: 'a'.repeat(32),
-        keptLsn: 0x1500000,
-        lastCommitMs: Date.UTC(2026, 0, 31, 12),
-        heardLsn: 0x1500040,
+        timeline_id: 'a'.repeat(32),
+        kept_lsn: '0/1500000',
+        last_commit_at: '2026-01-31T12:00:00.000Z',
+        lost_lsn: '0/1500040',
         source: 'another safekeeper',
         safekeepers: [1],
+        damage: [],
       },
     ],
-    failed: [{ timelineId: 'b'.repeat(32), reason: 'the pageserver does not answer' }],
+    failed: [{ timeline_id: 'b'.repeat(32), reason: 'the pageserver does not answer' }],
   }),
 };

@@ -37,6 +37,7 @@ export type SafekeeperList = Static<typeof safekeeperList>;
 const changeStarted = record({ members: list(count) });
 
 const rebuildReport = record({
+  /** False for a preview, which has changed nothing. */
   done: flag,
   logs: list(
     record({
@@ -49,6 +50,7 @@ const rebuildReport = record({
       damage: list(record({ origin: text, lsn, reason: text, remedy: enumOf('copied', 'ingested', 'none') })),
     }),
   ),
+  /** The timelines whose lost WAL cannot be rebuilt for now. */
   failed: list(record({ timeline_id: timelineId, reason: text })),
 });
 export type RebuildReport = Static<typeof rebuildReport>;
@@ -56,11 +58,12 @@ export type RebuildReport = Static<typeof rebuildReport>;
 const positive = { type: 'integer', minimum: 1 } as const;
 const ids = (minItems: number) => list(positive, { minItems, uniqueItems: true });
 
+/** `replace` replaces each of the safekeepers with a new one. */
 const change = oneOf(
   exactObject({ kind: { const: 'add' } as const, count: positive }, ['kind', 'count']),
   exactObject({ kind: { enum: ['remove', 'replace'] } as const, ids: ids(1) }, ['kind', 'ids']),
 );
-export type MembershipChangeRequest = Static<typeof change>;
+export type SafekeeperChange = Static<typeof change>;
 
 export const safekeeperRoutes = {
   'GET /safekeepers': {

@@ -2,7 +2,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import { describeCorruption } from '../../api/files/rebuilt-wal.ts';
-import type { MembershipChangeRequest, SafekeeperList } from '../../api/v2/safekeepers.ts';
+import type { SafekeeperChange, SafekeeperList } from '../../api/v2/safekeepers.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import { branchNames } from '../client/entities.ts';
@@ -80,7 +80,7 @@ export function safekeepersCommand(context: CliContext): Command {
 }
 
 /** Starts a membership change and waits until it ends. */
-async function change(context: CliContext, options: CommonOptions, wanted: MembershipChangeRequest): Promise<void> {
+async function change(context: CliContext, options: CommonOptions, wanted: SafekeeperChange): Promise<void> {
   const { api } = openPlatform(context, options);
   const { members } = await api.request('POST /safekeepers/change', { body: { change: wanted } });
   const found = await waitForChange(context, api, members);

@@ -1,6 +1,5 @@
 /** The groups of safekeepers of a cluster, and the spares that they share. A group is never removed. */
-import type { SafekeeperChange } from '../../api/control.ts';
-import type { SafekeeperList } from '../../api/v2/safekeepers.ts';
+import type { SafekeeperChange, SafekeeperList } from '../../api/v2/safekeepers.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Configuration } from '../../consensus/configuration.ts';
 import { Settings } from '../../control/metadata/settings.ts';
