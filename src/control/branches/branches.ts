@@ -18,6 +18,7 @@ import type { Principal } from '../../api/access/policy.ts';
 import type { BranchPoint } from '../../api/control.ts';
 import type { BranchCreateRequest, BranchUpdateOptions } from '../../api/v2/branches.ts';
 import type { EndpointOptions } from '../../api/v2/endpoints.ts';
+import type { QueryOf } from '../../api/v2/routes.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { type Access, type BranchOwner, ownerOf } from '../access/access.ts';
@@ -71,19 +72,8 @@ export interface BranchChange {
   readonly operationIds: readonly string[];
 }
 
-export type BranchSortKey = 'name' | 'created_at' | 'updated_at';
-
-export interface BranchListOptions extends PageRequest {
-  readonly search?: string;
-  /** An exact ID or name. */
-  readonly lookup?: string | undefined;
-  readonly isDefaultOnly?: boolean;
-  readonly sortBy: BranchSortKey;
-  readonly descending: boolean;
-  /** Also list deleted branches that can still be recovered. */
-  readonly withDeleted: boolean;
-  readonly viewer?: Principal;
-}
+type ListQuery = QueryOf<'GET /projects/:project/branches'>;
+type SortedQuery = ListQuery & Required<Pick<ListQuery, 'sort_by' | 'sort_order'>>;
 
 const visibleBranch = prepared((id: Parameter<string>) =>
   db.selectFrom('branches').selectAll().where('id', '=', id).where(IS_VISIBLE).where(IS_NOT_SHARD),
@@ -155,25 +145,27 @@ export class Branches {
     return this.#context.metadata.all(oldestFirst(projectId).where(IS_STORED));
   }
 
-  list(projectId: string, options: BranchListOptions): Page<BranchRow> {
-    const key = options.sortBy;
-    const [compare, direction] = options.descending ? (['<', 'desc'] as const) : (['>', 'asc'] as const);
-    const after = options.cursor === undefined ? undefined : decodeCursor(options.cursor);
+  /** With `include_deleted`, also lists the deleted branches that can still be recovered. */
+  list(projectId: string, options: SortedQuery, page: PageRequest, viewer: Principal): Page<BranchRow> {
+    const key = options.sort_by;
+    const withDeleted = options.include_deleted === 'true';
+    const [compare, direction] = options.sort_order === 'desc' ? (['<', 'desc'] as const) : (['>', 'asc'] as const);
+    const after = page.cursor === undefined ? undefined : decodeCursor(page.cursor);
     if (after !== undefined && (after.length !== 2 || (key === 'name') !== (typeof after[0] === 'string'))) {
       throw new StrataError(
         'bad-request',
-        `cursor does not belong to a list sorted by ${key}: ${JSON.stringify(options.cursor)}`,
+        `cursor does not belong to a list sorted by ${key}: ${JSON.stringify(page.cursor)}`,
       );
     }
-    const ids = options.lookup === undefined ? undefined : this.#idsFor(projectId, options.lookup, options.withDeleted);
-    const baseId = options.viewer?.sandbox_branch_id;
-    const recoverableAt = options.withDeleted ? this.#context.now() : Number.MAX_SAFE_INTEGER;
+    const ids = options.lookup === undefined ? undefined : this.#idsFor(projectId, options.lookup, withDeleted);
+    const baseId = viewer.sandbox_branch_id;
+    const recoverableAt = withDeleted ? this.#context.now() : Number.MAX_SAFE_INTEGER;
     const rows = this.#context.metadata.all(
-      searched(projectId, options.search, options.viewer)
+      searched(projectId, options.search, viewer)
         .selectAll()
         .where((eb) => eb('deleted_at', 'is', null).or('recoverable_until', '>', recoverableAt))
         .$if(ids !== undefined, (query) => query.where('id', 'in', ids!))
-        .$if(options.isDefaultOnly === true, (query) =>
+        .$if(options.default === 'true', (query) =>
           baseId === undefined ? query.where('is_default', '=', lit(1)) : query.where('id', '=', baseId),
         )
         .$if(after !== undefined, (query) =>
@@ -181,9 +173,9 @@ export class Branches {
         )
         .orderBy(key, direction)
         .orderBy('id', direction)
-        .limit(options.limit + 1),
+        .limit(page.limit + 1),
     );
-    const items = rows.slice(0, options.limit);
+    const items = rows.slice(0, page.limit);
     const last = items.at(-1);
     return { items, ...(rows.length > items.length && last ? { cursor: encodeCursor([last[key], last.id]) } : {}) };
   }

@@ -42,7 +42,7 @@ test('a deleted project is hidden, its computes stop, and its name can be reused
   const other = await control.projects.create({ name: 'shop' });
   assert.throws(() => control.deletedProjects.recover(other.project.id), isNotFound);
   assert.deepEqual(
-    control.projects.list({ limit: 10, recoverable: true }).items.map(({ id }) => id),
+    control.projects.list({ limit: 10 }, { recoverable: 'true' }).items.map(({ id }) => id),
     [project.id],
   );
 });

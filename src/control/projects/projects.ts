@@ -13,6 +13,7 @@ import { settingsJson } from '../core/settings-json.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import { readQuota } from '../../api/settings/quotas.ts';
 import type { ProjectCreateOptions, ProjectUpdateOptions } from '../../api/v2/projects.ts';
+import type { QueryOf } from '../../api/v2/routes.ts';
 import { StrataError } from '../../base/errors.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import { assertAllowedIps } from '../../api/settings/allowed-ips.ts';
@@ -96,15 +97,8 @@ export class Projects {
    * Lists projects, newest first. With `recoverable`, lists the deleted projects that can be recovered instead. `only`
    * restricts the list to the project that the caller's key may see.
    */
-  list(
-    page: PageRequest & {
-      readonly search?: string;
-      /** An exact ID or name. */
-      readonly lookup?: string | undefined;
-      readonly recoverable?: boolean;
-      readonly only?: readonly string[] | undefined;
-    },
-  ): Page<ProjectRow> {
+  list(page: PageRequest, filter: QueryOf<'GET /projects'> = {}, only?: readonly string[]): Page<ProjectRow> {
+    const { search, lookup, recoverable } = filter;
     const after = page.cursor === undefined ? [Number.MAX_SAFE_INTEGER, ''] : decodeCursor(page.cursor);
     if (after.length !== 2 || typeof after[0] !== 'number') {
       throw new StrataError('bad-request', `invalid cursor: ${JSON.stringify(page.cursor)}`);
@@ -115,12 +109,10 @@ export class Projects {
       db
         .selectFrom('projects')
         .selectAll()
-        .where((eb) => (page.recoverable ? eb('recoverable_until', '>', now()) : eb('deleted_at', 'is', null)))
-        .where(matchesSearch('projects', page.search))
-        .$if(page.lookup !== undefined, (all) =>
-          all.where((eb) => eb('id', '=', page.lookup!).or('name', '=', page.lookup!)),
-        )
-        .where((eb) => (page.only === undefined ? eb.and([]) : eb.or(page.only.map((each) => eb('id', '=', each)))))
+        .where((eb) => (recoverable === 'true' ? eb('recoverable_until', '>', now()) : eb('deleted_at', 'is', null)))
+        .where(matchesSearch('projects', search))
+        .$if(lookup !== undefined, (all) => all.where((eb) => eb('id', '=', lookup!).or('name', '=', lookup!)))
+        .where((eb) => (only === undefined ? eb.and([]) : eb.or(only.map((each) => eb('id', '=', each)))))
         .where((eb) => eb(eb.refTuple('created_at', 'id'), '<', eb.tuple(createdAt, id)))
         .orderBy('created_at', 'desc')
         .orderBy('id', 'desc')

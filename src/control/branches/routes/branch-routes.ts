@@ -84,17 +84,9 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
   });
 
   serve('GET /projects/:project/branches', ({ params, query, access }) => {
-    const { search, sort_by = 'updated_at', sort_order = 'desc' } = query;
-    const page = branches.list(projects.get(params.project).id, {
-      ...pageOf(query, BRANCHES_LIMIT),
-      ...(search === undefined ? {} : { search }),
-      lookup: query.lookup,
-      isDefaultOnly: query.default === 'true',
-      sortBy: sort_by,
-      descending: sort_order === 'desc',
-      withDeleted: query.include_deleted === 'true',
-      viewer: access.principal,
-    });
+    const { sort_by = 'updated_at', sort_order = 'desc' } = query;
+    const { id } = projects.get(params.project);
+    const page = branches.list(id, { ...query, sort_by, sort_order }, pageOf(query, BRANCHES_LIMIT), access.principal);
     // For a sandbox key, report the branch that the sandbox is based on as the default branch. Clients then use that
     // branch whenever the user names none.
     const { sandbox_branch_id: baseId } = access.key;

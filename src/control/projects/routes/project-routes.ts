@@ -24,14 +24,7 @@ export function registerProjects({ serve, show, control }: ApiScope): void {
   const shown = (row: ProjectRow) => shapes.project(row, context.config, lastActive(control, row.id));
 
   serve('GET /projects', ({ query, access }) => {
-    const { search, recoverable } = query;
-    const list = projects.list({
-      ...pageOf(query, PROJECTS_LIMIT),
-      ...(search === undefined ? {} : { search }),
-      lookup: query.lookup,
-      recoverable: recoverable === 'true',
-      only: access.projects('project.read'),
-    });
+    const list = projects.list(pageOf(query, PROJECTS_LIMIT), query, access.projects('project.read'));
     return {
       projects: list.items.map((row) => shapes.projectListItem(row, context.config, lastActive(control, row.id))),
       unavailable_project_ids: [],

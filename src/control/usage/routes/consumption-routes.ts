@@ -41,7 +41,7 @@ export function registerConsumption(api: ApiScope, consumption: Consumption): vo
     const limit = limitOf(query, 10, PROJECTS_MAX);
     const page: Page<ProjectRow> =
       ids === undefined
-        ? projects.list({ limit, only, ...(cursor === undefined ? {} : { cursor }) })
+        ? projects.list({ limit, cursor }, {}, only)
         : {
             items: [...new Set(listOf(ids))]
               .filter((id) => projects.has(id) && only?.includes(id) !== false)
