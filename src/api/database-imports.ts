@@ -1,28 +1,10 @@
 /** The API's view of database imports from a server or a dump. orchestration/admin/database-imports.ts runs them. */
 import type { Readable } from 'node:stream';
 import type { JobRunner } from './jobs/job.ts';
-import type { DatabaseImport } from './v2/imports.ts';
+import type { DatabaseImport, DatabaseImportOptions } from './v2/imports.ts';
 
-/** An existing Postgres database of a branch, which receives the imported data. */
-export interface ImportTarget {
-  readonly projectId: string;
-  readonly branchId: string;
-  /** The database's name. It may be omitted if the branch has only one. */
-  readonly database: string | undefined;
-  /** If true, the import proceeds even if the database is not empty. */
-  readonly isIntoNonempty: boolean;
-}
-
-export interface DatabaseImportRequest {
-  readonly name: string;
-  /** The database to import into. If absent, a new project is created. */
-  readonly target?: ImportTarget | undefined;
-  /**
-   * The connection string of the Postgres server to import from. If absent, the import uses a dump file, which the
-   * caller must upload next.
-   */
-  readonly connectionString?: string;
-}
+/** A request with its defaults filled in. It has both `project_id` and `branch_id`, or neither. */
+export type DatabaseImportRequest = DatabaseImportOptions & { readonly name: string };
 
 export interface DatabaseImportAdmin {
   /** Lists the imports, latest first. */

@@ -66,14 +66,18 @@ const databaseImportList = record({ imports: list(databaseImport) });
 const databaseImportRequest = object(
   {
     name: displayName,
+    /** The Postgres server to import from. If absent, the caller must upload a dump file next. */
     connection_string: { type: 'string', minLength: 1, maxLength: 10_000 } as const,
+    /** The project to import into. If absent, a new project is created. */
     project_id: id,
     branch_id: id,
+    /** It may be omitted if the branch has only one database. */
     database_name: identifier,
     into_nonempty: flag,
   },
   [],
 );
+export type DatabaseImportOptions = Static<typeof databaseImportRequest>;
 
 const importedGrant = object(
   {

@@ -13,7 +13,7 @@ import type { Readable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 import { text } from 'node:stream/consumers';
 import { interruptible, type Job, JobCancelled, type JobRunner } from '../../api/jobs/job.ts';
-import type { DatabaseImportAdmin, DatabaseImportRequest, ImportTarget } from '../../api/database-imports.ts';
+import type { DatabaseImportAdmin, DatabaseImportRequest } from '../../api/database-imports.ts';
 import type { DatabaseImport } from '../../api/v2/imports.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
@@ -34,7 +34,7 @@ export interface DatabaseImportsOptions {
 
 interface Import {
   status: DatabaseImport;
-  readonly target: ImportTarget | undefined;
+  readonly target: Omit<DatabaseImportRequest, 'connection_string'>;
   readonly folder: string;
   isReceiving: boolean;
   readonly uploaded: PromiseWithResolvers<void>;
@@ -70,7 +70,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
     return Array.from(this.#imports.values(), ({ status }) => status).reverse();
   }
 
-  begin({ name, target, connectionString }: DatabaseImportRequest, jobs: JobRunner): DatabaseImport {
+  begin({ connection_string: connectionString, ...target }: DatabaseImportRequest, jobs: JobRunner): DatabaseImport {
     if (connectionString !== undefined && !looksLikeConnectionString(connectionString)) {
       throw new StrataError(
         'bad-request',
@@ -90,7 +90,8 @@ export class DatabaseImports implements DatabaseImportAdmin {
     const state = connectionString === undefined ? 'receiving' : 'running';
     const directory = join(this.#directory, id);
     mkdirSync(directory, { recursive: true, mode: 0o700 });
-    const into = target && { project_id: target.projectId, branch_id: target.branchId };
+    const { name, project_id: projectId, branch_id: branchId } = target;
+    const into = projectId !== undefined && { project_id: projectId, branch_id: branchId };
     const status = { id, name, state, started_at: new Date().toISOString(), ...into } as const;
     const made: Import = { status, target, folder: directory, isReceiving: false, uploaded: Promise.withResolvers() };
     this.#imports.set(id, made);
@@ -98,7 +99,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
       if (!isUnderway(each.status)) this.#imports.delete(each.status.id);
     }
     made.done = jobs
-      .perform('dump_import', target ?? {}, (job) => this.#run(made, job, connectionString))
+      .perform('dump_import', { projectId, branchId }, (job) => this.#run(made, job, connectionString))
       .catch((error: unknown) => {
         const { message } = toStrataError(error);
         this.#options.log.warn({ import: id, reason: message }, 'could not import a database');
@@ -228,9 +229,9 @@ export class DatabaseImports implements DatabaseImportAdmin {
   }
 }
 
-function whereTo(name: string, target: ImportTarget | undefined): string[] {
-  if (target === undefined) return ['--name', name];
-  const { projectId, branchId, database, isIntoNonempty } = target;
+function whereTo(name: string, target: Import['target']): string[] {
+  const { project_id: projectId, branch_id: branchId, database_name: database, into_nonempty: isIntoNonempty } = target;
+  if (projectId === undefined || branchId === undefined) return ['--name', name];
   return [
     ...['--project', projectId, '--branch', branchId],
     ...(database === undefined ? [] : ['--database', database]),

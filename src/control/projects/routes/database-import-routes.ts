@@ -4,13 +4,11 @@
  */
 import type { Readable } from 'node:stream';
 import type { DatabaseImportAdmin } from '../../../api/database-imports.ts';
-import type { BodyOf } from '../../../api/v2/routes.ts';
+import type { DatabaseImportOptions } from '../../../api/v2/imports.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { HIDDEN_ERROR } from '../../access/access.ts';
 import { requireAllowed } from '../../core/branch-traits.ts';
 import { type ApiScope, apiOf } from '../../routes/serve.ts';
-
-type Asked = BodyOf<'POST /database_imports'>['import'];
 
 /**
  * Holds the stream of one part of an uploaded dump. The stream is in a private field to keep it out of the audit log,
@@ -39,25 +37,23 @@ export function registerDatabaseImports({ server, serve, control }: ApiScope, im
   }));
 
   /** Returns the import's target branch, or undefined if the import creates a new project. */
-  const targetOf = ({ project_id: projectId, branch_id: branchId, database_name: database, ...asked }: Asked) => {
+  const targetOf = ({ project_id: projectId, branch_id: branchId }: DatabaseImportOptions) => {
     if (projectId === undefined) return undefined;
     const branch = branchId === undefined ? branches.defaultBranch(projectId) : branches.ready(projectId, branchId);
     requireAllowed(context.metadata, branch, 'import');
-    const { id, name } = branch;
-    return { name, target: { projectId, branchId: id, database, isIntoNonempty: asked.into_nonempty === true } };
+    return branch;
   };
 
-  serve('POST /database_imports', (request) => {
-    const { name: wantedName, connection_string: connectionString } = request.body.import;
-    const into = targetOf(request.body.import);
-    const name = wantedName ?? into?.name;
+  serve('POST /database_imports', ({ body }) => {
+    const target = targetOf(body.import);
+    const name = body.import.name ?? target?.name;
     if (name === undefined) {
       throw new StrataError(
         'bad-request',
         'the import has no target: specify name for a new project, or project_id and branch_id for an existing branch',
       );
     }
-    return { import: imports.begin({ name, target: into?.target, connectionString }, operations) };
+    return { import: imports.begin({ ...body.import, name, branch_id: target?.id }, operations) };
   });
 
   serve('DELETE /database_imports/:import', async ({ params }) => ({ import: await imports.cancel(params.import) }));
