@@ -6,21 +6,15 @@
  * largest size in Neon, stands for "no size".
  */
 import { MIN_CU } from '../../api/settings/compute-sizes.ts';
+import type { Endpoint, RequestedSizeLimits } from '../../api/v2/endpoints.ts';
 import type { Metric } from '../../base/metrics.ts';
 import type { EndpointRow } from '../metadata/metadata.ts';
 
 const MACHINE_CU = 56;
 
 /** An endpoint's minimum and maximum compute size, as in an API request. Null removes a limit. */
-export interface SizeOptions {
-  readonly autoscaling_limit_min_cu?: number | null | undefined;
-  readonly autoscaling_limit_max_cu?: number | null | undefined;
-}
-
-export interface SizeLimits {
-  readonly autoscaling_limit_min_cu: number;
-  readonly autoscaling_limit_max_cu: number;
-}
+export type SizeOptions = Partial<RequestedSizeLimits>;
+export type SizeLimits = Pick<Endpoint, keyof SizeOptions>;
 
 /**
  * Applies the requested compute size limits (`asked`) to the current ones (`known`). Returns the new minimum and

@@ -7,6 +7,7 @@
 import { Readable } from 'node:stream';
 import { AjvCompiler } from '@fastify/ajv-compiler';
 import fastify, { type FastifyError, type FastifyInstance, type FastifyReply, type FastifyRequest } from 'fastify';
+import type { FastifySchemaValidationError } from 'fastify';
 import type { BackupAdmin, BackupMonitor } from '../../api/backups.ts';
 import { VERSION_HEADER } from '../../api/client/releases.ts';
 import type { DatabaseImportAdmin } from '../../api/database-imports.ts';
@@ -383,27 +384,24 @@ interface Validate {
   readonly errors?: unknown;
 }
 
-interface InvalidValue {
-  readonly instancePath?: string;
-  readonly message?: string;
+/** With the option `verbose`, Ajv adds these fields to an error. */
+interface InvalidValue extends FastifySchemaValidationError {
   readonly data?: unknown;
-  readonly params?: Readonly<Record<string, unknown>>;
-  readonly keyword?: string;
   readonly parentSchema?: { readonly description?: string };
 }
 
 /** Formats a validation error, such as `project.pg_version must be integer, not "x"`. */
 function describeInvalid(error: InvalidValue | undefined, part: string): string {
   if (error === undefined) return `the ${part} is not valid`;
-  const path = (error.instancePath ?? '').slice(1).replaceAll('/', '.');
+  const path = error.instancePath.slice(1).replaceAll('/', '.');
   const where = path === '' ? `the ${part === 'querystring' ? 'query' : part}` : path;
-  const allowed = error.params?.['allowedValues'];
+  const allowed = error.params['allowedValues'];
   const described = error.keyword === 'pattern' ? error.parentSchema?.description : undefined;
   const expected = Array.isArray(allowed)
     ? `must be one of ${allowed.join(', ')}`
     : described === undefined
       ? (error.message ?? 'is not valid')
       : `must be ${described}`;
-  if (error.params?.['missingProperty'] !== undefined) return `${where} ${expected}`;
+  if (error.params['missingProperty'] !== undefined) return `${where} ${expected}`;
   return `${where} ${expected}, not ${abbreviate(error.data)}`;
 }

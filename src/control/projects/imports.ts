@@ -20,16 +20,10 @@ import { db, lit } from '../metadata/query.ts';
 import type { DeletedProjects } from './deleted-projects.ts';
 import { newImportId } from '../core/ids.ts';
 import { chooseAmong, knownBuilds } from '../core/pg-builds.ts';
-import type { ProjectParts } from './projects.ts';
-import type { BranchRow, EndpointRow, ImportRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';
+import type { CreatedProject, ProjectParts } from './projects.ts';
+import type { ImportRow, OperationRow } from '../metadata/metadata.ts';
 
-export interface BegunImport {
-  readonly row: ImportRow;
-  readonly project: ProjectRow;
-  readonly branch: BranchRow;
-  readonly endpoint: EndpointRow;
-  readonly operationIds: readonly string[];
-}
+export type BegunImport = Omit<CreatedProject, 'password'> & { readonly row: ImportRow };
 
 const FAILED_RETENTION_MS = 24 * 3_600_000;
 const PROGRESS_INTERVAL_MS = 1000;
@@ -76,13 +70,8 @@ export class Imports {
       );
     }
     const id = newImportId();
-    const inserted = await this.#parts.projects.insertWith(
-      {
-        pg_version: pgVersion,
-        pg_build: pgBuild,
-        ...(options.name === undefined ? {} : { name: options.name }),
-        ...(options.role_name === undefined ? {} : { branch: { role_name: options.role_name } }),
-      },
+    const { operationId, ...inserted } = await this.#parts.projects.insertWith(
+      { pg_version: pgVersion, pg_build: pgBuild, name: options.name, branch: { role_name: options.role_name } },
       'directory_import',
       undefined,
       ({ branch, ownerName }) =>
@@ -101,16 +90,9 @@ export class Imports {
           updated_at: now(),
         }),
     );
-    const { operationId, branch, endpoint } = inserted;
     const work = this.#read(operationId, this.get(id)).then(() => this.#adopt(id));
     operations.inBackground(`import ${id}`, work);
-    return {
-      row: this.get(id),
-      project: this.#parts.projects.get(branch.project_id),
-      branch,
-      endpoint,
-      operationIds: [operationId],
-    };
+    return { ...inserted, row: this.get(id), operationIds: [operationId] };
   }
 
   /**

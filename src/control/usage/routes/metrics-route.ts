@@ -19,14 +19,6 @@ import { branchesWithLayouts, currentLayout } from '../../metadata/shard-layouts
 /** Collects the metrics of all processes. The `endpoint` label holds an endpoint ID. */
 export type ReadMetrics = () => Promise<readonly Metric[]>;
 
-interface Owner {
-  readonly endpoint: string;
-  readonly branch: string;
-  readonly project: string;
-  readonly branch_name: string;
-  readonly project_name: string;
-}
-
 export function registerMetrics(server: FastifyInstance, control: Control, read: ReadMetrics): void {
   const { metadata } = control.context;
   const onRequest = async (request: FastifyRequest, reply: FastifyReply) => admit(request, reply, control);
@@ -90,17 +82,14 @@ function shardCounts(metadata: Metadata): Sample[] {
 
 /** Adds the project and branch labels to endpoint samples, and drops the samples of endpoints that no longer exist. */
 function withOwners(metrics: readonly Metric[], metadata: Metadata): Metric[] {
-  const owners = new Map<string, Owner | undefined>();
-  const ownerOf = (endpoint: string): Owner | undefined => {
-    if (!owners.has(endpoint)) owners.set(endpoint, metadata.get(ownerOfEndpoint(endpoint)));
-    return owners.get(endpoint);
-  };
+  const ids = new Set(metrics.flatMap(({ samples }) => samples.flatMap(({ labels }) => labels['endpoint'] ?? [])));
+  const owners = new Map(Array.from(ids, (id) => [id, metadata.get(ownerOfEndpoint(id))]));
   const owned = metrics.map((metric) => ({
     ...metric,
     samples: metric.samples.flatMap((sample) => {
       const { endpoint, ...labels } = sample.labels;
       if (endpoint === undefined) return sample;
-      const owner = ownerOf(endpoint);
+      const owner = owners.get(endpoint);
       if (owner === undefined) return [];
       return { ...sample, labels: { project: owner.project, branch: owner.branch, endpoint, ...labels } };
     }),
