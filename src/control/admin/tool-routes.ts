@@ -1,10 +1,9 @@
 /** The API routes that give CLI commands access to the storage services of a multi-host cluster. */
-import { once } from 'node:events';
-import { PassThrough } from 'node:stream';
 import type { FastifyReply } from 'fastify';
 import type { StorageTools } from '../../api/cluster/storage-tools.ts';
 import { publicCode, StrataError, toStrataError } from '../../base/errors.ts';
 import { parsedLsn } from '../branches/branch-points.ts';
+import { streamedText } from '../routes/answers.ts';
 import { type ApiScope, apiOf } from '../routes/serve.ts';
 
 const BODY_LIMIT_BYTES = 16 * 1024 * 1024;
@@ -34,16 +33,14 @@ export function registerTools({ server, control }: ApiScope, tools: StorageTools
     // This route exists only to be audited: the CLI calls it when it reads a branch's storage directly.
     scoped.serve('GET /timelines/:timeline/local/:command', () => ({}));
     scoped.serve('POST /uploads', () => cluster().uploads.begin());
-    scoped.serve('PATCH /uploads/:id', ({ params, body }) =>
-      cluster()
-        .uploads.write(params.id, body.entries)
-        .then(() => ({})),
-    );
-    scoped.serve('DELETE /uploads/:id', ({ params }) =>
-      cluster()
-        .uploads.discard(params.id)
-        .then(() => ({})),
-    );
+    scoped.serve('PATCH /uploads/:id', async ({ params, body }) => {
+      await cluster().uploads.write(params.id, body.entries);
+      return {};
+    });
+    scoped.serve('DELETE /uploads/:id', async ({ params }) => {
+      await cluster().uploads.discard(params.id);
+      return {};
+    });
   });
 }
 
@@ -102,15 +99,10 @@ function sendLines(
   reply: FastifyReply,
   work: (send: (value: object) => Promise<void>, signal: AbortSignal) => Promise<void>,
 ): FastifyReply {
-  const lines = new PassThrough();
+  const { text: lines, write } = streamedText();
   const closed = new AbortController();
-  const { signal } = closed;
   lines.once('close', () => closed.abort());
-  const send = async (value: object): Promise<void> => {
-    signal.throwIfAborted();
-    if (!lines.write(`${JSON.stringify(value)}\n`)) await once(lines, 'drain', { signal });
-  };
-  work(send, signal).then(
+  work((value) => write(`${JSON.stringify(value)}\n`), closed.signal).then(
     () => lines.end(),
     (error: unknown) => {
       const { code, message } = toStrataError(error);
