@@ -205,8 +205,9 @@ export const RESULTS = {
   },
   // BranchBench (https://arxiv.org/abs/2604.17180) ran with its harness (https://github.com/ElaineAng/db-fork) at
   // b0b7b04: full configurations, the Neon backend without its branch cap, and generated TPC-C data. `software_dev`
-  // needs `schema_changes: 2`, and `simulation` needs `max_connections=1100`. Both `simulation` runs had two failed
-  // comparisons, because the harness deletes branches that it compares.
+  // needs `schema_changes: 2`, and `simulation` needs `max_connections=1100`. Each `simulation` run had one or two
+  // failed comparisons, because the harness deletes branches that it compares. The API's times are those of a request
+  // on a new connection every 100 ms.
   branchBench: {
     commands: [],
     release: 'before 0.9.0, except the last row',
@@ -217,8 +218,8 @@ export const RESULTS = {
       '`data_cleaning`': ['42; 92 s'],
       '`software_dev`': ['188; 865 s, with about 40 GB of disk'],
       '`mcts`': ['343; 624 s'],
-      '`simulation`': ['556; 1,160 s. New API connections waited up to two minutes'],
-      '`simulation` on 0.9.0, stopped after 720 s and 774 steps': ['At most 0.99 s for `/health`, 1.4 s for API reads'],
+      '`simulation`': ['556; 1,160 s'],
+      '`simulation` on 0.19.0, 1 warehouse': ['375 s. At most 0.37 s for `/health`, 0.39 s for `GET /projects`'],
     },
   },
   leases: {
@@ -240,7 +241,7 @@ export const RESULTS = {
       'Branch creation, the same': ['0.3 s, p99 5.0; 0.2 s, p99 1.1'],
       '300 new branches; 300 wakes at once (0.19.0)': ['First client 0.50; 0.18 s. Last client 36; 26 s'],
       'Commit p99 meanwhile': ['79; 99 ms'],
-      'Idle CPU with 5,000 projects (0.19.0)': ['4.1% of a core after creating them; 1.0% after a restart'],
+      'Idle CPU with 5,000 projects (0.19.0)': ['0.8 to 0.9% of a core; 5% until storage has flushed them'],
       'Commits beside a runaway sandbox (0.13.1, on tmpfs)': ['0.56 × if it inserts; otherwise 0.75 to 0.85 ×'],
       'Beside its inserts': ['Branch creation 252 ms, not 50; cold wake and scan 1.0 s, not 0.2'],
     },
@@ -248,7 +249,7 @@ export const RESULTS = {
       'Listing beside their first queries; beside later ones': ['40 ms, p99 526; 34 ms, p99 291'],
       'Longest API read during 300 new branches; wakes': ['0.11; 0.14 s'],
       'Confined against unconfined (0.13.1)': ['Reads 1.26 × (noise); commits 1.01 ×; wake time 1.05 ×, cold 0.90 ×'],
-      '5,000 projects, against a small platform': ['Wake 0.99 ×, CLI 1.07 ×; with 10,000 more branches, 1.05 and 0.94'],
+      '5,000 projects, against a small platform': ['Wake 1.03 ×, CLI 0.99 ×; with 10,000 more branches, 1.05 and 0.94'],
     },
   },
   follow: {
