@@ -67,13 +67,17 @@ export class RandomHistory {
   }
 
   /** Asserts that each branch of `recovered` has a state that it has had, and none older than promised. */
-  async continueOn(recovered: TestPlatform, report: RecoveryReport, isLossless = false): Promise<RandomHistory> {
+  async continueOn(
+    recovered: TestPlatform,
+    report: RecoveryReport,
+    { isLossless = false, transitMs = 0 } = {},
+  ): Promise<RandomHistory> {
     const next = await RandomHistory.begin(recovered, this.#random, this.#lastId + 100);
     for (const [name, states] of this.#states) {
       const found = next.#idsOf(name);
       const printed = report.branches.find((each) => each.project_name === 'first' && each.name === name);
       const metadataAtMs = Date.parse(report.metadata_changed_at);
-      const printedMs = Math.min(metadataAtMs, Date.parse(printed?.recovered_to ?? '') || 0);
+      const printedMs = Math.min(metadataAtMs, Date.parse(printed?.recovered_to ?? '') - transitMs || 0);
       const promisedMs = isLossless ? Date.now() : Math.max(this.#storedAtMs, printedMs);
       const allowed = states.slice(states.findLastIndex(({ acknowledgedAtMs }) => acknowledgedAtMs <= promisedMs));
       const facts = JSON.stringify({ name, found, promisedMs, states, steps: this.#steps, report });

@@ -58,7 +58,7 @@ export async function loseAtRandom(
       platform = await machines.start();
     }
     const boundMs = history.storedAtMs - ALIGNMENT_MS;
-    history = await history.continueOn(platform, report);
+    history = await history.continueOn(platform, report, { transitMs });
     const ledger = report.branches.find((each) => each.project_name === 'ledger' && each.name === 'main')!;
     const recoveredToMs = Date.parse(ledger.recovered_to!);
     t.diagnostic([`lost ${lostAtMs - recoveredToMs} ms`, ...report.warnings].join('; '));
@@ -79,7 +79,7 @@ export async function loseAtRandom(
       await machines.remove(platform);
       const second = await machines.recover();
       platform = await machines.start();
-      history = await history.continueOn(platform, second, true);
+      history = await history.continueOn(platform, second, { isLossless: true });
       await assertWritable(await platform.connect(await ledgerUrl(platform)));
     }
     await assertScrubIsClean(platform);
