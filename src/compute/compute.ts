@@ -264,7 +264,10 @@ export class Compute extends BaseCompute {
     } catch (error) {
       await discard(instance);
       await wal?.close();
-      await (wal?.proposer ?? proposer)?.close();
+      const leader = wal?.proposer ?? proposer;
+      // Otherwise the directory would count as the only copy of its WAL, even after a clean stop of the platform.
+      await sendFinalWal(options, leader);
+      await leader?.close();
       throw error;
     } finally {
       signal.removeEventListener('abort', onAbort);
@@ -557,24 +560,26 @@ export class Compute extends BaseCompute {
     await this.#wal.proposer?.close();
   }
 
-  /**
-   * Sends the safekeepers any WAL that only this compute has. Resolves to false on failure or without a proposer. The
-   * branch's next use then sends that WAL. Nothing else must be appended to the timeline's WAL until it has been sent.
-   */
   #sendFinalWal(): Promise<boolean> {
-    this.#lastWal ??= (async () => {
-      const { environment, log } = this.options;
-      const { proposer } = this.#wal;
-      if (proposer === undefined) return false;
-      try {
-        await environment.ownWal?.flushFinalWalThrough(proposer, this.timelineId);
-        return true;
-      } catch (error) {
-        log.warn({ err: error }, "the compute's final WAL has not reached the safekeepers yet");
-        return false;
-      }
-    })();
-    return this.#lastWal;
+    return (this.#lastWal ??= sendFinalWal(this.options, this.#wal.proposer));
+  }
+}
+
+/**
+ * Sends the safekeepers any WAL that only this compute has. Resolves to false on failure or without a proposer. The
+ * branch's next use then sends that WAL. Nothing else must be appended to the timeline's WAL until it has been sent.
+ */
+async function sendFinalWal(
+  { spec, environment, log }: ComputeOptions,
+  proposer: Proposer | undefined,
+): Promise<boolean> {
+  if (proposer === undefined) return false;
+  try {
+    await environment.ownWal?.flushFinalWalThrough(proposer, spec.timelineId);
+    return true;
+  } catch (error) {
+    log.warn({ err: error }, "the compute's final WAL has not reached the safekeepers yet");
+    return false;
   }
 }
 

@@ -4,11 +4,13 @@
  * branch must include them all.
  */
 import assert from 'node:assert/strict';
-import { existsSync, readdirSync, renameSync, rmSync } from 'node:fs';
+import { once } from 'node:events';
+import { existsSync, readdirSync, renameSync, rmSync, watch } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { request } from '../follow/followed-platform.ts';
 
 const ROUNDS = Number(process.env['STRATA_TEST_ROUNDS'] ?? 3);
 
@@ -188,6 +190,23 @@ describe('a platform with one safekeeper loses no acknowledged commit', () => {
       await platform.cli(['endpoints', 'suspend', id]);
     }
     assert.deepEqual(marks(), []);
+    await assertAllThere();
+  });
+
+  test('computes/ can be deleted after a stop that interrupts the starts of computes', async () => {
+    for (const delayMs of [0, 0, 15, 30, 60, 120]) {
+      const watcher = watch(join(platform.dataDir, 'own-wal'));
+      const creating = request(platform, 'POST /projects', { body: { project: {} } }).catch(() => {});
+      await once(watcher, 'change').finally(() => watcher.close());
+      await sleep(delayMs);
+      await Promise.all([platform.stop(), creating]);
+      const left = marks();
+      await platform.start();
+      assert.deepEqual(left, [], `${delayMs} ms after the marker file was written`);
+    }
+    await platform.stop();
+    rmSync(join(platform.dataDir, 'computes'), { recursive: true });
+    await platform.start();
     await assertAllThere();
   });
 
