@@ -122,10 +122,8 @@ const ingestedBytes = counters('strata_ingested_wal_bytes_total', 'Bytes of WAL 
 export class WalReceiver {
   readonly #options: WalReceiverOptions;
   readonly #receptions = new Map<string, Reception>();
-  /** The receptions that have a stream, or that try to open one. */
+  /** The receptions that have a stream, or that try to open one. Most of a pageserver's timelines are idle. */
   readonly #receiving = new Set<Reception>();
-  /** The receptions that have a stream. Most of a pageserver's timelines have none. */
-  readonly #streaming = new Set<Reception>();
   /**
    * The channel for reporting ingest progress to each safekeeper, or undefined while that safekeeper is disconnected.
    */
@@ -352,7 +350,6 @@ export class WalReceiver {
     const aborter = new AbortController();
     const stream: Stream = { safekeeper, aborter, lastChunkMs: performance.now(), waitingSinceMs: performance.now() };
     reception.stream = stream;
-    this.#streaming.add(reception);
     reception.receivedLsn = fromLsn;
     const onStop = (): void => aborter.abort();
     this.#stopped.signal.addEventListener('abort', onStop, { once: true });
@@ -405,7 +402,6 @@ export class WalReceiver {
       waiters.onWait = undefined;
       this.#stopped.signal.removeEventListener('abort', onStop);
       reception.stream = undefined;
-      this.#streaming.delete(reception);
     }
   }
 
@@ -500,12 +496,13 @@ export class WalReceiver {
   #scheduleUpkeep(): void {
     clearTimeout(this.#upkeepTimer);
     if (this.#stopped.signal.aborted) return;
-    const upkeep = (): void => {
+    const upkeep = async (): Promise<void> => {
       this.#scheduleUpkeep();
       this.#reportProgress();
       this.#replaceSilentStreams();
     };
-    this.#upkeepTimer = setTimeout(upkeep, this.#receiving.size > 0 ? FEEDBACK_MS : IDLE_FEEDBACK_MS);
+    const delayMs = this.#receiving.size > 0 ? FEEDBACK_MS : IDLE_FEEDBACK_MS;
+    this.#upkeepTimer = setTimeout(() => this.#track(upkeep()), delayMs);
   }
 
   /** Sends new progress to every connected safekeeper. The cost depends only on the timelines that have advanced. */
@@ -525,7 +522,7 @@ export class WalReceiver {
    */
   #replaceSilentStreams(): void {
     const now = performance.now();
-    for (const reception of this.#streaming) {
+    for (const reception of this.#receiving) {
       const { stream, receivedLsn, commitLsns, stallCount } = reception;
       if (stream === undefined || stream.aborter.signal.aborted || now - stream.lastChunkMs < LAG_MAX_MS) continue;
       const othersLsn = Math.max(...commitLsns.toSpliced(stream.safekeeper, 1));
