@@ -30,8 +30,11 @@ const SCHEMA = `CREATE TABLE items (body text, id int PRIMARY KEY, n int);
   ALTER TABLE events_1 DROP spare;
   ALTER TABLE events ATTACH PARTITION events_1 FOR VALUES WITH (MODULUS 2, REMAINDER 1);
   ALTER TABLE events_0 REPLICA IDENTITY FULL; ALTER TABLE events_1 REPLICA IDENTITY FULL`;
-/** A deadlock, a lock timeout, a duplicate key, and a row that has moved to another partition. */
-const EXPECTED_FAILURES = ['40P01', '55P03', '23505', '40001'];
+/**
+ * A deadlock, a lock timeout, a duplicate key, and a row that has moved to another partition. Stock Postgres reports a
+ * lock timeout as a cancel (57014) if it expires between the two lock waits for one row.
+ */
+const EXPECTED_FAILURES = ['40P01', '55P03', '57014', '23505', '40001'];
 
 /** A row's columns `n` and `body`, by `table id`. */
 type Rows = Map<string, string>;
