@@ -1,10 +1,12 @@
 /** The split, undo and cleanup actions. They can be slow, so their dialog closes and the page shows their progress. */
-import { useEffect, useState } from 'preact/hooks';
+import { useMutation } from '@tanstack/preact-query';
+import { useState } from 'preact/hooks';
 import type { BranchParams } from '../../api/v2/client-helpers.ts';
 import type { ShardSummary } from '../../api/v2/shards.ts';
 import { api, queries } from '../api.ts';
 import { formatDuration } from '../format.ts';
 import { Dialog } from '../parts/dialog.tsx';
+import { RunningJobs } from '../parts/jobs.tsx';
 import { Failure } from '../parts/notice.tsx';
 
 export type ShardAction =
@@ -14,29 +16,22 @@ export type ShardAction =
 
 export function useShardActions(params: BranchParams, branchName: string) {
   const [asked, ask] = useState<ShardAction>();
-  const [running, setRunning] = useState<ShardAction>();
-  const [outcome, setOutcome] = useState<{ readonly report?: string; readonly error?: unknown }>({});
-  const run = async (action: ShardAction) => {
-    setOutcome({});
-    setRunning(action);
-    const next = await perform(params, action).then(
-      (report) => ({ report }),
-      (error: unknown) => ({ error }),
-    );
-    await queries.invalidateQueries({ queryKey: ['api', 'GET /projects/:project/branches/:branch/shards', params] });
-    setOutcome(next);
-    setRunning(undefined);
-  };
+  const change = useMutation({
+    mutationFn: (action: ShardAction) => perform(params, action),
+    onSettled: () =>
+      queries.invalidateQueries({ queryKey: ['api', 'GET /projects/:project/branches/:branch/shards', params] }),
+  });
   const view = (
     <>
-      <p role="status">{running === undefined ? outcome.report : <Progress text={textsOf(running).progress} />}</p>
-      {outcome.error !== undefined && <Failure error={outcome.error} />}
+      <RunningJobs matches={(job) => job.branch_id === params.branch && job.kind!.startsWith('shard_')} />
+      <p role="status">{change.data}</p>
+      {change.error !== null && <Failure error={change.error} />}
       {asked !== undefined && (
         <Dialog
           title={textsOf(asked).title}
           verb={textsOf(asked).verb}
           command={['shards', asked.kind, ...('shard' in asked ? [asked.shard.name] : []), '--branch', branchName]}
-          onConfirm={async () => void run(asked)}
+          onConfirm={async () => change.mutate(asked)}
           onClose={() => ask(undefined)}
         >
           <p>{textsOf(asked).effect}</p>
@@ -44,7 +39,7 @@ export function useShardActions(params: BranchParams, branchName: string) {
       )}
     </>
   );
-  return { ask, isBusy: running !== undefined, view };
+  return { ask, isBusy: change.isPending, view };
 }
 
 async function perform(params: BranchParams, action: ShardAction): Promise<string> {
@@ -64,7 +59,7 @@ async function perform(params: BranchParams, action: ShardAction): Promise<strin
   );
 }
 
-function textsOf(action: ShardAction): Readonly<Record<'title' | 'verb' | 'effect' | 'progress', string>> {
+function textsOf(action: ShardAction): Readonly<Record<'title' | 'verb' | 'effect', string>> {
   if (action.kind === 'cleanup') {
     return {
       title: 'Clean up shards',
@@ -72,7 +67,6 @@ function textsOf(action: ShardAction): Readonly<Record<'title' | 'verb' | 'effec
       effect:
         'Start each shard, and delete its unused copies of rows that other shards own. ' +
         'A running shard does this by itself, beginning a minute after a split.',
-      progress: 'Cleaning up…',
     };
   }
   const { name } = action.shard;
@@ -83,7 +77,6 @@ function textsOf(action: ShardAction): Readonly<Record<'title' | 'verb' | 'effec
       effect:
         `A new shard with its own compute takes the upper half of the buckets of ${name}. No rows are copied. ` +
         'Writes to the moving keys wait for a moment.',
-      progress: `Splitting shard ${name}…`,
     };
   }
   return {
@@ -92,24 +85,5 @@ function textsOf(action: ShardAction): Readonly<Record<'title' | 'verb' | 'effec
     effect:
       `Copy the rows of ${name} into ${action.into.name}, and remove ${name}. The shard keeps serving during the ` +
       'copy, and its writes wait for a moment at the end. A schema change during the copy makes the undo fail.',
-    progress: `Moving the rows of ${name} into ${action.into.name}…`,
   };
-}
-
-/** Shows the elapsed time, because the API reports no percentage. */
-function Progress({ text }: { readonly text: string }) {
-  const [startedMs] = useState(Date.now);
-  const [seconds, setSeconds] = useState(0);
-  useEffect(() => {
-    const timer = setInterval(() => setSeconds(Math.round((Date.now() - startedMs) / 1000)), 1000);
-    return () => clearInterval(timer);
-  }, [startedMs]);
-  return (
-    <>
-      <progress aria-hidden="true" /> {text}{' '}
-      <span class="quiet" aria-hidden="true">
-        {seconds} s
-      </span>
-    </>
-  );
 }
