@@ -2,6 +2,7 @@
 import { existsSync, readFileSync } from 'node:fs';
 import { join, resolve } from 'node:path';
 import { text } from 'node:stream/consumers';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { installCommand } from '../../api/access/client-setup.ts';
 import {
   ApiClient,
@@ -10,10 +11,12 @@ import {
   type RequestArguments,
   type RequestTimeout,
 } from '../../api/client/api-client.ts';
+import { firstFailure } from '../../api/client/operation-polling.ts';
 import { compareReleases, explainError, platformRelease, type ReleaseMismatch } from '../../api/client/releases.ts';
 import { withRetryAfter } from '../../api/client/retry-after.ts';
 import { API_KEY_FILE_NAME, NODE_FILE_NAME, PLATFORM_FILE_NAME, type PlatformFile } from '../../api/control.ts';
 import { notedPlatforms } from '../../api/files/running-platforms.ts';
+import type { Operation } from '../../api/v2/operations.ts';
 import type { RouteName } from '../../api/v2/routes.ts';
 import type { ErrorResponse } from '../../api/v2/values.ts';
 import type { Health, RequestProgress } from '../../api/v2/monitoring.ts';
@@ -28,8 +31,9 @@ import { readLogin, type SavedLogin } from './saved-login.ts';
 
 /** A request without `timeoutMs` fails only after the platform has not responded to progress polls for this long. */
 const SILENCE_MS = 60_000;
-/** Interval between "still running" notices for a request that has no progress messages. */
+/** Interval between "still running" notices for a request or an operation that has no progress messages. */
 const NOTICE_INTERVAL_MS = 30_000;
+const OPERATION_POLL_MS = 50;
 const DEFAULT_DATA_DIRECTORY = '.strata';
 
 /**
@@ -279,6 +283,19 @@ export class PlatformClient extends ApiClient<RequestTimeout> {
       });
     }
     if (rest !== '') yield rest;
+  }
+
+  /** Polls until the operations have finished, and rejects if one fails. */
+  async waitFor(operations: readonly Operation[]): Promise<void> {
+    let shownMs = performance.now();
+    const failed = await firstFailure(this, operations, ({ id, status }) => {
+      if (performance.now() - shownMs >= NOTICE_INTERVAL_MS) {
+        this.onProgress(`operation ${id} is still ${status}`);
+        shownMs = performance.now();
+      }
+      return sleep(OPERATION_POLL_MS);
+    });
+    if (failed !== undefined) throw new CliError(failed.error ?? `operation ${failed.id} failed`);
   }
 
   async health(): Promise<Health> {

@@ -3,7 +3,6 @@ import { describeOutgrownBuffers } from '../../api/settings/shared-buffers.ts';
 import type { CliContext } from '../client/context.ts';
 import { listEndpoints } from '../client/entities.ts';
 import type { SelectedPlatform } from '../client/platform.ts';
-import { waitFor } from '../projects/operations.ts';
 import type { Target } from './import-target.ts';
 
 /** Restarts the endpoint of a new project. An existing branch may have clients, so it only gets the advice. */
@@ -20,5 +19,5 @@ export async function resizeBuffers(context: CliContext, platform: SelectedPlatf
   if (!isNew) return context.printError(`note: ${advice}`);
   context.printError('restarting the new endpoint with shared buffers for its data');
   const { operations } = await api.request('POST /projects/:project/endpoints/:endpoint/restart', path);
-  await waitFor(api, operations, context);
+  await api.waitFor(operations);
 }

@@ -26,7 +26,7 @@ export async function preloadLibraries(
   if (names.length === 0) return;
   const settings = { preload_libraries: { enabled_libraries: names } };
   await api.request('PATCH /projects/:project', { project: project.id, body: { project: { settings } } });
-  await restartActive({ ...platform, project }, context);
+  await restartActive({ ...platform, project });
 }
 
 /** Call it in the session of the restore, which has pg_cron's library even if the project does not preload it. */

@@ -9,7 +9,6 @@ import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import { type CliContext, openProject, projectCommand, type ProjectOptions, show } from '../client/context.ts';
 import { findBranch } from '../client/entities.ts';
 import type { CommandHelp } from '../client/help.ts';
-import { waitFor } from '../projects/operations.ts';
 import { printable } from './masking.ts';
 
 interface Options extends ProjectOptions {
@@ -58,7 +57,7 @@ export function purgeCommand(context: CliContext, ask: () => Ask = terminalAsk):
       }
       const purged = await purge(options.yes ? {} : { confirmed_ids: planned.destroyed.map(({ id }) => id) });
       show(context, options, purged, () => textOf(purged, branch.name, false));
-      await waitFor(scope.api, purged.operations, context);
+      await scope.api.waitFor(purged.operations);
     });
 }
 

@@ -14,7 +14,6 @@ import {
 } from '../client/context.ts';
 import { POINT_IN_TIME_OPTIONS } from '../../api/settings/read-only-settings.ts';
 import { withBranchAt } from '../client/branch-at.ts';
-import { waitFor } from './operations.ts';
 import { findBranch, listEndpoints } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { verifyAuthority } from '../../base/net/verify-authority.ts';
@@ -125,7 +124,7 @@ export function resetPasswordCommand(context: CliContext): Command {
         'POST /projects/:project/branches/:branch/roles/:role/reset_password',
         { ...branchParams(target.branch), role: target.roleName, query: { database_name: target.databaseName } },
       );
-      await waitFor(scope.api, operations, context);
+      await scope.api.waitFor(operations);
       show(context, options, { connection_uri: uri }, () => uri!);
     },
   );

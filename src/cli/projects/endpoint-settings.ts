@@ -9,7 +9,6 @@ import { findEndpoint } from '../client/find-endpoint.ts';
 import { assertOneTarget, withBranchOption } from '../client/branch-option.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatFields, formatTable } from '../../base/format.ts';
-import { waitFor } from './operations.ts';
 
 interface UpdateOptions extends ProjectOptions {
   readonly branch?: string;
@@ -113,7 +112,7 @@ export function updateCommand(context: CliContext): Command {
                 ...params,
                 body: { endpoint: { settings: asked, ...fields } },
               });
-        await waitFor(api, operations, context);
+        await api.waitFor(operations);
         settings = await read();
         if (options.output !== 'json' && changes.some(([name]) => name === 'shared_buffers')) {
           const isRestarted = operations.some(({ action }) => action === 'start_compute');

@@ -14,7 +14,6 @@ import { updateCommand } from './endpoint-settings.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { findEndpoint } from '../client/find-endpoint.ts';
 import { formatAgo, formatBytes, formatFields, formatTable } from '../../base/format.ts';
-import { waitFor } from './operations.ts';
 import { startTimes } from './start-times.ts';
 
 interface CreateOptions extends ProjectOptions {
@@ -151,7 +150,7 @@ function deleteCommand(context: CliContext, ask: () => Ask): Command {
         project: scope.project.id,
         endpoint: id,
       });
-      await waitFor(scope.api, operations, context);
+      await scope.api.waitFor(operations);
       show(context, options, endpoint, () => `deleted endpoint ${id}`);
     });
 }
@@ -176,7 +175,7 @@ function changeCommand(context: CliContext, verb: 'start' | 'suspend', descripti
       const endpoint = await findEndpoint(scope, wanted);
       const params = { project: project.id, endpoint: endpoint.id };
       const { operations } = await api.request(`POST /projects/:project/endpoints/:endpoint/${verb}`, params);
-      await waitFor(api, operations, context);
+      await api.waitFor(operations);
       const changed = (await api.request('GET /projects/:project/endpoints/:endpoint', params)).endpoint;
       show(context, options, changed, () => {
         return operations.length === 0

@@ -1,7 +1,6 @@
 /** `strata operations`: lists operations, and cancels long jobs. */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
-import { firstFailure } from '../../api/client/operation-polling.ts';
 import { describeBranch, describeStatus, isRunning } from '../../api/v2/client-helpers.ts';
 import type { Operation } from '../../api/v2/operations.ts';
 import {
@@ -15,13 +14,11 @@ import {
   show,
 } from '../client/context.ts';
 import { listBranches } from '../client/entities.ts';
-import type { PlatformClient } from '../client/platform.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatAgo, formatDuration, formatTable } from '../../base/format.ts';
 
 const MAX_LIMIT = 1000;
 const POLL_INTERVAL_MS = 50;
-const NOTICE_INTERVAL_MS = 30_000;
 
 export function operationsCommand(context: CliContext): Command {
   return new Command('operations')
@@ -96,21 +93,4 @@ function cancelCommand(context: CliContext): Command {
 
 function unlessNotFound(error: unknown): undefined {
   if (!(error instanceof CliError) || error.code !== 'NOT_FOUND') throw error;
-}
-
-/** Polls until the operations have finished, and rejects if one fails. */
-export async function waitFor(
-  api: PlatformClient,
-  operations: readonly Operation[],
-  context: CliContext,
-): Promise<void> {
-  let noticeMs = context.now() + NOTICE_INTERVAL_MS;
-  const failed = await firstFailure(api, operations, ({ id, status }) => {
-    if (context.now() >= noticeMs) {
-      api.onProgress(`operation ${id} is still ${status}`);
-      noticeMs = context.now() + NOTICE_INTERVAL_MS;
-    }
-    return sleep(POLL_INTERVAL_MS);
-  });
-  if (failed !== undefined) throw new CliError(failed.error ?? `operation ${failed.id} failed`);
 }

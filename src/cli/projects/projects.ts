@@ -27,7 +27,6 @@ import { CliError } from '../../base/cli-error.ts';
 import { formatAgo, formatFields, formatTable } from '../../base/format.ts';
 import { withNewName } from '../client/new-name.ts';
 import { tableUri } from './remote-uri.ts';
-import { waitFor } from './operations.ts';
 import { leftoverLines } from '../client/follow-text.ts';
 import { assertStrict, STRICT_MODE } from './strict-mode.ts';
 
@@ -190,7 +189,7 @@ export function projectsCommand(context: CliContext, ask: () => Ask = terminalAs
       };
       const { project } = await api.request('PATCH /projects/:project', { project: id, body: { project: changes } });
       if (strict) assertStrict(project);
-      if (options.preload !== undefined) await restartActive({ ...platform, project }, context);
+      if (options.preload !== undefined) await restartActive({ ...platform, project });
       show(context, options, project, () =>
         formatFields([
           ['project', project.name],
@@ -317,8 +316,7 @@ function settingsOf({ enableLogicalReplication, preload }: CreateOptions): Recor
   };
 }
 
-export async function restartActive(scope: ProjectScope, context: CliContext): Promise<void> {
-  const { api, project } = scope;
+export async function restartActive({ api, project }: ProjectScope): Promise<void> {
   for (const { id, current_state: state, pending_state: pending } of await listEndpoints(api, project)) {
     // Restart endpoints that are active or still starting, because both have the old settings.
     if (state !== 'active' && pending !== 'active') continue;
@@ -326,7 +324,7 @@ export async function restartActive(scope: ProjectScope, context: CliContext): P
       project: project.id,
       endpoint: id,
     });
-    await waitFor(api, operations, context);
+    await api.waitFor(operations);
   }
 }
 

@@ -5,7 +5,6 @@ import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import { branchCommand, type BranchOptions, openBranch } from '../client/branch-scope.ts';
 import { type CliContext, show } from '../client/context.ts';
 import { targetIn } from './connect.ts';
-import { waitFor } from './operations.ts';
 import { formatAgo, formatFields, formatTable } from '../../base/format.ts';
 import { withNewName } from '../client/new-name.ts';
 import type { CommandHelp } from '../client/help.ts';
@@ -93,7 +92,7 @@ export function rolesCommand(context: CliContext, ask: () => Ask = terminalAsk):
         role: wanted ?? target!.roleName,
         query: { database_name: target?.databaseName },
       });
-      await waitFor(scope.api, operations, context);
+      await scope.api.waitFor(operations);
       show(context, options, { ...role, connection_uri: uri }, () => describe(role, uri));
     });
 

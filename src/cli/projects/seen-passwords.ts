@@ -6,7 +6,6 @@ import { type Ask, confirm } from '../client/ask.ts';
 import { type CliContext, type CommonOptions, openPlatform, show } from '../client/context.ts';
 import { listProjects } from '../client/entities.ts';
 import type { PlatformClient } from '../client/platform.ts';
-import { waitFor } from './operations.ts';
 
 export interface Seen {
   /** The user's name, or a text such as `key 3`. */
@@ -78,7 +77,7 @@ async function resetAll(
   const rotated: SeenPassword[] = [];
   for (const each of passwords) {
     // Continue after an error. One broken branch must not leave the other branches with passwords that were seen.
-    await resetPassword(context, api, each).then(
+    await resetPassword(api, each).then(
       () => rotated.push(each),
       (error: Error) => context.printError(`role ${each.role_name} of ${each.branch_name}: ${error.message}`),
     );
@@ -89,13 +88,13 @@ async function resetAll(
   if (failedCount > 0) throw new CliError(`could not reset ${formatCount(failedCount, 'password')}: try again`);
 }
 
-async function resetPassword(context: CliContext, api: PlatformClient, seen: SeenPassword): Promise<void> {
+async function resetPassword(api: PlatformClient, seen: SeenPassword): Promise<void> {
   const { operations } = await api.request('POST /projects/:project/branches/:branch/roles/:role/reset_password', {
     project: seen.project_id,
     branch: seen.branch_id,
     role: seen.role_name,
   });
-  await waitFor(api, operations, context);
+  await api.waitFor(operations);
 }
 
 function outcomeOf(rotated: readonly SeenPassword[]): string {
