@@ -24,3 +24,8 @@ export class CliError extends Error {
     this.answer = options.answer;
   }
 }
+
+/** For `catch`: yields undefined if the platform has no such object or route, and rethrows any other error. */
+export function unlessNotFound(error: unknown): undefined {
+  if (!(error instanceof CliError) || error.code !== 'NOT_FOUND') throw error;
+}

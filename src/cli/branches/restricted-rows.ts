@@ -4,7 +4,7 @@ import { lookUpBranch } from '../../api/client/lookup.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import type { Snapshot } from '../../api/v2/snapshots.ts';
-import { CliError } from '../../base/cli-error.ts';
+import { unlessNotFound } from '../../base/cli-error.ts';
 import { type Ask, confirm } from '../client/ask.ts';
 import type { ProjectScope } from '../client/context.ts';
 
@@ -46,10 +46,8 @@ export async function confirmSnapshotOpening(
 ): Promise<void> {
   if (ask === undefined || project.strict_restriction === true) return;
   if ((await lookUpBranch(api, project.id, snapshot.source_branch_id ?? undefined)) !== undefined) return;
-  const found = await api.request('GET /projects/:project/exposure', { project: project.id }).catch((error) => {
-    // A platform before 0.8.0 has no such list.
-    if (!(error instanceof CliError) || error.code !== 'NOT_FOUND') throw error;
-  });
+  // A platform before 0.8.0 has no such list.
+  const found = await api.request('GET /projects/:project/exposure', { project: project.id }).catch(unlessNotFound);
   if (!found?.exposed.some(({ id }) => id === snapshot.id)) return;
   const question = `Snapshot ${snapshot.name} holds restricted rows. Every developer can then read them.`;
   await confirm(question, [snapshot.name], ask, 'restored');

@@ -4,7 +4,7 @@ import { lookUpBranch } from '../../api/client/lookup.ts';
 import type { RulesFile } from '../../api/client/rules-file.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
-import { CliError } from '../../base/cli-error.ts';
+import { CliError, unlessNotFound } from '../../base/cli-error.ts';
 import { formatFields, quoteForShell } from '../../base/format.ts';
 import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
 import {
@@ -139,11 +139,7 @@ export function refreshCommand(context: CliContext, ask: () => Ask = terminalAsk
 
 async function lostMasks(api: ProjectScope['api'], branch: Branch, file: RulesFile): Promise<readonly string[]> {
   const input = { ...branchParams(branch), body: { rules: file.document } };
-  try {
-    return (await api.request('POST /projects/:project/branches/:branch/masks/compare', input)).lost_masks;
-  } catch (error) {
-    // A platform before 0.19.0 has no such route.
-    if (error instanceof CliError && error.code === 'NOT_FOUND') return [];
-    throw error;
-  }
+  const compared = api.request('POST /projects/:project/branches/:branch/masks/compare', input);
+  // A platform before 0.19.0 has no such route.
+  return (await compared.catch(unlessNotFound))?.lost_masks ?? [];
 }

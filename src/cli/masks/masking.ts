@@ -4,7 +4,7 @@ import { firstProblems } from '../../api/v2/masks/problems.ts';
 import type { BranchParams } from '../../api/v2/client-helpers.ts';
 import type { Masking, MaskProblem, MaskRun, MaskWarning } from '../../api/v2/masks/masks.ts';
 import type { Project } from '../../api/v2/projects.ts';
-import { CliError } from '../../base/cli-error.ts';
+import { CliError, unlessNotFound } from '../../base/cli-error.ts';
 import { formatAgo, formatCount, quoteForShell } from '../../base/format.ts';
 import type { CliContext } from '../client/context.ts';
 import type { PlatformClient } from '../client/platform.ts';
@@ -59,11 +59,8 @@ export async function listMasked(api: PlatformClient, project: Project): Promise
 
 /** Lists the masked branches of all projects, for `strata status`. A platform before 0.5.0 has none. */
 export async function readMasked(api: PlatformClient, projects: readonly Project[]): Promise<Masking[]> {
-  const unlessMissing = (error: unknown) => {
-    if (error instanceof CliError && error.code === 'NOT_FOUND') return [];
-    throw error;
-  };
-  return (await Promise.all(projects.map((project) => listMasked(api, project).catch(unlessMissing)))).flat();
+  const lists = await Promise.all(projects.map((project) => listMasked(api, project).catch(unlessNotFound)));
+  return lists.flatMap((list) => list ?? []);
 }
 
 export function maskedFields(masked: readonly Masking[], nowMs: number): (readonly [string, string])[] {

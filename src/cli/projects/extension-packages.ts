@@ -10,7 +10,7 @@ import {
   type PackageRequest,
 } from '../../api/settings/extensions.ts';
 import type { Project } from '../../api/v2/projects.ts';
-import { CliError } from '../../base/cli-error.ts';
+import { CliError, unlessNotFound } from '../../base/cli-error.ts';
 import {
   type CliContext,
   type CommonOptions,
@@ -220,17 +220,9 @@ async function inEachProject<T>(
 ): Promise<T[]> {
   const results: T[] = [];
   for (const project of await listProjects(api)) {
-    try {
-      results.push(...(await use(api, project)));
-    } catch (error) {
-      if (!isNotFound(error)) throw error;
-    }
+    results.push(...((await use(api, project).catch(unlessNotFound)) ?? []));
   }
   return results;
-}
-
-function isNotFound(error: unknown): boolean {
-  return error instanceof CliError && error.code === 'NOT_FOUND';
 }
 
 /** Restarts the project's active endpoints whose branches use one of `pgVersions`, and returns their IDs. */
@@ -249,7 +241,7 @@ async function restartEndpoints(
       await api.request('POST /projects/:project/endpoints/:endpoint/restart', { project: project.id, endpoint: id });
       restarted.push(id);
     } catch (error) {
-      if (isNotFound(error)) continue;
+      if (error instanceof CliError && error.code === 'NOT_FOUND') continue;
       throw new CliError(
         `the installation succeeded, but endpoint ${id} could not be restarted (${(error as Error).message}): ` +
           'restart the active endpoints with "strata endpoints suspend"',

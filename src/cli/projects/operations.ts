@@ -14,7 +14,7 @@ import {
   show,
 } from '../client/context.ts';
 import { listBranches } from '../client/entities.ts';
-import { CliError } from '../../base/cli-error.ts';
+import { CliError, unlessNotFound } from '../../base/cli-error.ts';
 import { formatAgo, formatDuration, formatTable } from '../../base/format.ts';
 
 const MAX_LIMIT = 1000;
@@ -89,8 +89,4 @@ function cancelCommand(context: CliContext): Command {
       const left = operation.kind === 'dump_import' && operation.error !== undefined ? `: ${operation.error}` : '';
       show(context, options, operation, () => `cancelled operation ${id}${left}`);
     });
-}
-
-function unlessNotFound(error: unknown): undefined {
-  if (!(error instanceof CliError) || error.code !== 'NOT_FOUND') throw error;
 }
