@@ -23,7 +23,6 @@ import type {
   ChangedRowsRequest,
   ChangesRequest,
   ImportableCluster,
-  ImportProgress,
   ObjectStoreStatus,
   TimelineSizes,
 } from './pageserver.ts';
@@ -32,6 +31,7 @@ import type { UploadDelay } from './settings/upload-delay.ts';
 import type { ShardSpec } from './shards/layout.ts';
 import type { RunningCompute } from './wake.ts';
 import type { TimelineTokens } from '../base/trust/credentials.ts';
+import type { ByteProgress } from '../base/format.ts';
 import type { PgBuildName } from './settings/pg-builds.ts';
 import type { TimelineUpgrades } from './upgrade/timelines.ts';
 import type { SafekeeperChange, RebuildReport, SafekeeperList } from './v2/safekeepers.ts';
@@ -147,7 +147,7 @@ export interface Storage {
   /** Cancels the import of a timeline, so that its pending `importTimeline` call rejects. */
   cancelImport(timelineId: string): Promise<void>;
   /** Returns the progress of a timeline's import, or undefined if the timeline is not being imported. */
-  importProgress(timelineId: string): Promise<ImportProgress | undefined>;
+  importProgress(timelineId: string): Promise<ByteProgress | undefined>;
   /** Deletes a timeline. Succeeds if the timeline does not exist. Rejects with `conflict` if it has children. */
   deleteTimeline(tenantId: string, timelineId: string): Promise<void>;
   /**

@@ -8,6 +8,7 @@
 import { randomUUID } from 'node:crypto';
 import { RpcClient } from '../base/net/rpc.ts';
 import type { Token } from '../base/trust/credentials.ts';
+import type { ByteProgress } from '../base/format.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { RelationForkKey } from '../postgres/relation.ts';
 import { type Basebackup, type BasebackupHeader, decodeBasebackup } from './basebackup.ts';
@@ -64,11 +65,6 @@ export interface ImportableCluster {
   readonly usesLz4?: boolean;
   /** Notes for the user about what will differ after the import. */
   readonly notes: readonly string[];
-}
-
-export interface ImportProgress {
-  readonly doneBytes: number;
-  readonly totalBytes: number;
 }
 
 export interface PageserverTimelineStatus {
@@ -376,8 +372,8 @@ export class PageserverClient {
   }
 
   /** Returns the progress of `importTimeline`, or undefined if it is not running. */
-  async importProgress(timelineId: string): Promise<ImportProgress | undefined> {
-    return ((await this.#rpc.call('importProgress', { timelineId })).result as ImportProgress | null) ?? undefined;
+  async importProgress(timelineId: string): Promise<ByteProgress | undefined> {
+    return ((await this.#rpc.call('importProgress', { timelineId })).result as ByteProgress | null) ?? undefined;
   }
 
   /** Makes a running `importTimeline` fail and clean up. */

@@ -81,6 +81,12 @@ export function quoteForShell(word: string): string {
   return /^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", String.raw`'\''`)}'`;
 }
 
-export function formatProgress(progress: { readonly doneBytes: number; readonly totalBytes: number }): string {
+/** The progress of a job that copies data. */
+export interface ByteProgress {
+  readonly doneBytes: number;
+  readonly totalBytes: number;
+}
+
+export function formatProgress(progress: ByteProgress): string {
   return `${formatBytes(progress.doneBytes)} of ${formatBytes(progress.totalBytes)}`;
 }

@@ -37,7 +37,6 @@ import type {
   ChangedRowsRequest,
   ChangesRequest,
   ImportableCluster,
-  ImportProgress,
   ObjectStoreStatus,
   TimelineSizes,
 } from '../../src/api/pageserver.ts';
@@ -52,6 +51,7 @@ import type { DatabaseObjects, DescribedTable, ObjectDifference } from '../../sr
 import type { RoleLogin, RunningCompute } from '../../src/api/wake.ts';
 import { StrataError } from '../../src/base/errors.ts';
 import { createLog } from '../../src/base/log.ts';
+import type { ByteProgress } from '../../src/base/format.ts';
 import type { Lsn } from '../../src/postgres/lsn.ts';
 import type { ControlConfig } from '../../src/control/core/context.ts';
 import { Control } from '../../src/control/control.ts';
@@ -156,7 +156,7 @@ export class FakeStorage implements Storage {
     this.cancelled.push(timelineId);
   }
 
-  async importProgress(): Promise<ImportProgress | undefined> {
+  async importProgress(): Promise<ByteProgress | undefined> {
     return { doneBytes: 500, totalBytes: 1000 };
   }
 

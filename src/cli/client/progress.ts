@@ -2,15 +2,10 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { CliContext } from './context.ts';
 import { CliError } from '../../base/cli-error.ts';
-import { formatBytes } from '../../base/format.ts';
+import { type ByteProgress, formatBytes, formatProgress } from '../../base/format.ts';
 
 const PROGRESS_INTERVAL_MS = 2_000;
 const POLL_MS = 200;
-
-export interface ByteProgress {
-  readonly doneBytes: number;
-  readonly totalBytes: number;
-}
 
 /** Returns a callback that prints `describe(progress)` at most once per `PROGRESS_INTERVAL_MS`. */
 export function throttledPrinter<T>(
@@ -32,7 +27,7 @@ export function byteProgressPrinter(context: CliContext): (progress: ByteProgres
   return throttledPrinter<ByteProgress>(context, ({ doneBytes, totalBytes }, elapsedMs) => {
     const percent = Math.floor((100 * doneBytes) / Math.max(totalBytes, 1));
     const speed = formatBytes((doneBytes / Math.max(elapsedMs, 1)) * 1000);
-    return `${percent} %, ${formatBytes(doneBytes)} of ${formatBytes(totalBytes)}, ${speed}/s`;
+    return `${percent} %, ${formatProgress({ doneBytes, totalBytes })}, ${speed}/s`;
   });
 }
 

@@ -11,7 +11,7 @@ import { type RequestedPoint, parsePoint, POINT_FORMS, timeFields } from '../cli
 import { type CliContext, openProject, projectCommand, type ProjectOptions, show } from '../client/context.ts';
 import { findBranch } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
-import { formatBytes, formatFields, subscriptionFields } from '../../base/format.ts';
+import { type ByteProgress, formatBytes, formatFields, subscriptionFields } from '../../base/format.ts';
 import { recordLocalRead } from '../client/local-read.ts';
 import type { SelectedPlatform } from '../client/platform.ts';
 import { byteProgressPrinter } from '../client/progress.ts';
@@ -25,7 +25,7 @@ export type ExportTool = (request: {
   readonly target: string;
   readonly dataChecksums: boolean;
   readonly superuser: string;
-  readonly onProgress: (progress: { doneBytes: number; totalBytes: number }) => void;
+  readonly onProgress: (progress: ByteProgress) => void;
   readonly onWarning: (text: string) => void;
 }) => Promise<ExportedDirectory>;
 

@@ -6,10 +6,10 @@ import { createReadStream, existsSync, readdirSync, readFileSync, statSync } fro
 import { join, posix } from 'node:path';
 import type { UploadEntry } from '../../api/v2/tools.ts';
 import { CliError } from '../../base/cli-error.ts';
+import type { ByteProgress } from '../../base/format.ts';
 import { CONTROL_FILE_PATH, decodeControlFile } from '../../postgres/control-file.ts';
 import { WAL_SEGMENT_SIZE, walFileName } from '../../postgres/lsn.ts';
 import type { PlatformClient } from '../client/platform.ts';
-import type { ByteProgress } from '../client/progress.ts';
 
 const PART_BYTES = 2 * 1024 * 1024;
 const PART_ENTRIES = 1_000;

@@ -11,8 +11,7 @@
  * failed import's row is retained for at least a day, so that the client can read the error.
  */
 import { interruptible } from '../../api/jobs/job.ts';
-import { formatProgress } from '../../base/format.ts';
-import type { ImportProgress } from '../../api/pageserver.ts';
+import { type ByteProgress, formatProgress } from '../../base/format.ts';
 import { completeBuildAdvice } from '../../api/settings/pg-builds.ts';
 import type { DataImportOptions } from '../../api/v2/imports.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
@@ -45,7 +44,7 @@ export class Imports {
   }
 
   /** Returns the import's progress, or undefined unless storage is reading the data directory. */
-  progress(row: ImportRow): Promise<ImportProgress | undefined> {
+  progress(row: ImportRow): Promise<ByteProgress | undefined> {
     return row.state === 'importing'
       ? this.#parts.context.storage.importProgress(row.timeline_id)
       : Promise.resolve(undefined);

@@ -4,8 +4,9 @@
  * the largest value that clients accept.
  */
 import { traitsOf } from '../../api/jobs/job-kinds.ts';
+import type { ByteProgress } from '../../base/format.ts';
 import { INSTALLATION_USER_ID } from '../../api/access/policy.ts';
-import type { ImportProgress, ObjectStoreStatus, TimelineSizes } from '../../api/pageserver.ts';
+import type { ObjectStoreStatus, TimelineSizes } from '../../api/pageserver.ts';
 import { delaySeconds, type UploadDelay } from '../../api/settings/upload-delay.ts';
 import type { SizeInForce } from '../../api/settings/compute-sizes.ts';
 import type { Branch, BranchAnnotation, HistoryPoint } from '../../api/v2/branches.ts';
@@ -333,7 +334,7 @@ export function objectStore(status: ObjectStoreStatus, delay: UploadDelay | unde
 }
 
 /** The status of a data directory import. Neon's API has no such entity. */
-export function dataImport(row: ImportRow, progress?: ImportProgress): DataImport {
+export function dataImport(row: ImportRow, progress?: ByteProgress): DataImport {
   return {
     id: row.id,
     project_id: row.project_id,

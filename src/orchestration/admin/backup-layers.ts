@@ -5,15 +5,11 @@ import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
+import type { ByteProgress } from '../../base/format.ts';
 import { isObjectError } from '../../object-store/object-store.ts';
 import { objectNameOf, type RemoteIndex } from '../../pageserver/remote/remote-index.ts';
 import type { BackupSource } from './backup-source.ts';
 import { type BackupLayer, LAYER_TIMEOUT_MS, type StoredLayers } from './backup-target.ts';
-
-export interface BackupProgress {
-  readonly doneBytes: number;
-  readonly totalBytes: number;
-}
 
 const LAYERS_AT_A_TIME = 4;
 /**
@@ -41,7 +37,7 @@ export class BackupLayers {
     this.#signal = signal;
   }
 
-  get progress(): BackupProgress {
+  get progress(): ByteProgress {
     return { doneBytes: this.#doneBytes, totalBytes: this.#doneBytes + this.#leftBytes };
   }
 

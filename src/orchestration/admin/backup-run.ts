@@ -26,6 +26,7 @@ import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { replaceFile, syncDirectory } from '../../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
+import type { ByteProgress } from '../../base/format.ts';
 import type { BranchTimeline } from '../../control/metadata/metadata-copy.ts';
 import { STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
 import { isObjectError } from '../../object-store/object-store.ts';
@@ -38,7 +39,7 @@ import {
   newestIndex,
 } from '../../pageserver/remote/timeline-objects.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
-import { BackupLayers, type BackupProgress, layersOf, sizeOf } from './backup-layers.ts';
+import { BackupLayers, layersOf, sizeOf } from './backup-layers.ts';
 import type { BackupSource } from './backup-source.ts';
 import type { BackupLayer, BackupTarget, StoredLayers } from './backup-target.ts';
 
@@ -88,7 +89,7 @@ export class BackupRun {
     return layersOf(this.#indexes());
   }
 
-  get progress(): BackupProgress {
+  get progress(): ByteProgress {
     return this.#layers?.progress ?? { doneBytes: 0, totalBytes: 0 };
   }
 

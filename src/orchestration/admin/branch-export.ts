@@ -30,6 +30,7 @@ import { fsyncDirectory } from '../../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { createLog } from '../../base/log.ts';
 import { isProvidedLocale, PROVIDED_LOCALE } from '../../base/process/locales.ts';
+import type { ByteProgress } from '../../base/format.ts';
 import { REMOVE_PLATFORM_SCHEMA } from '../../compute/admin/platform-schema.ts';
 import { optionalLauncher } from '../../compute/confinement/confinement.ts';
 import { countOrigins } from '../../compute/pgdata/data-directory.ts';
@@ -71,13 +72,8 @@ export interface BranchExportOptions extends ExportSource {
   readonly dataChecksums: boolean;
   readonly superuser: string;
   readonly signal: AbortSignal;
-  readonly onProgress: (progress: ExportProgress) => void;
+  readonly onProgress: (progress: ByteProgress) => void;
   readonly onWarning: (text: string) => void;
-}
-
-export interface ExportProgress {
-  readonly doneBytes: number;
-  readonly totalBytes: number;
 }
 
 export const UNFINISHED_EXPORT = 'unfinished-export';

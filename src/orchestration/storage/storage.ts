@@ -16,7 +16,6 @@ import {
   type ChangedRowsRequest,
   type ChangesRequest,
   type ImportableCluster,
-  type ImportProgress,
   type ObjectStoreStatus,
   type PageserverClient,
   type TimelineSizes,
@@ -34,6 +33,7 @@ import type { DiskReserve } from '../../base/disk/disk-reserve.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import type { Token } from '../../base/trust/credentials.ts';
+import type { ByteProgress } from '../../base/format.ts';
 import { electionLimit, electProposer } from '../../proposer/proposer.ts';
 import { acknowledgedBound } from '../../consensus/term-history.ts';
 import { commitsIn } from '../../merge/commit-point.ts';
@@ -186,7 +186,7 @@ export class StorageAdmin implements Storage {
     return this.#options.pageserver.cancelImport(timelineId);
   }
 
-  importProgress(timelineId: string): Promise<ImportProgress | undefined> {
+  importProgress(timelineId: string): Promise<ByteProgress | undefined> {
     return this.#options.pageserver.importProgress(timelineId);
   }
 

@@ -1,12 +1,8 @@
 /** The RPC methods that create a timeline from a data directory. */
-import type {
-  ImportableCluster,
-  ImportProgress,
-  ImportTimelineRequest,
-  ImportUpgradeRequest,
-} from '../../../api/pageserver.ts';
+import type { ImportableCluster, ImportTimelineRequest, ImportUpgradeRequest } from '../../../api/pageserver.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { RpcContext, RpcReply } from '../../../base/net/rpc.ts';
+import type { ByteProgress } from '../../../base/format.ts';
 import { segmentStart } from '../../../postgres/lsn.ts';
 import { importDataDirectory } from '../../import/import.ts';
 import { ImportError, inspectDataDirectory } from '../../import/import-check.ts';
@@ -15,7 +11,7 @@ import { importUpgrade, replacedState } from '../../import/upgrade.ts';
 import { LSN_WAIT_MS, type MethodContext, type TimelineParams } from './context.ts';
 
 interface RunningImport {
-  progress: ImportProgress;
+  progress: ByteProgress;
   readonly cancelled: AbortController;
 }
 
