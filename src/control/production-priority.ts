@@ -9,7 +9,8 @@ import { runsAsProduction } from './core/production.ts';
 import type { Endpoints } from './endpoints/endpoints.ts';
 import type { DeletedBranches } from './history/deleted-branches.ts';
 import type { BranchRow } from './metadata/metadata.ts';
-import { branchOfTimeline, homeOf, servingShards } from './metadata/shard-layouts.ts';
+import { homeOf, servingShards } from './metadata/shard-layouts.ts';
+import { ownerOfTimeline } from './metadata/conditions.ts';
 
 const TICK_MS = 500;
 /** Deleted branches that together hold less than this are not worth the loss of their recovery. */
@@ -101,7 +102,7 @@ export class ProductionPriority {
   #removeDeletedCause(): void {
     const { metadata, computeFiles } = this.#context;
     const causes = computeFiles.stoppedBranches().flatMap(({ timelineId, isCause, storedBytes }) => {
-      const stopped = isCause ? metadata.get(branchOfTimeline(timelineId)) : undefined;
+      const stopped = isCause ? metadata.get(ownerOfTimeline(timelineId)) : undefined;
       const branch = stopped && homeOf(metadata, stopped);
       return branch !== undefined && this.#isDisposable(branch) ? { branch, storedBytes } : [];
     });

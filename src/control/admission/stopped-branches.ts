@@ -4,7 +4,7 @@ import type { Finding } from '../../api/v2/monitoring.ts';
 import type { ControlContext } from '../core/context.ts';
 import { isProduction } from '../core/production.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
-import { branchOfTimeline } from '../metadata/shard-layouts.ts';
+import { ownerOfTimeline } from '../metadata/conditions.ts';
 
 /** Lists the largest consumer first. */
 export function readStoppedBranches({ computeFiles, metadata }: ControlContext): StoppedWrites[] {
@@ -13,7 +13,7 @@ export function readStoppedBranches({ computeFiles, metadata }: ControlContext):
     .toSorted((a, b) => b.usedBytes - a.usedBytes)
     .flatMap(({ timelineId, isCause, usedBytes }) => {
       // After a reset or a restore, the timeline belongs to the backup branch.
-      const branch = metadata.get(branchOfTimeline(timelineId));
+      const branch = metadata.get(ownerOfTimeline(timelineId));
       if (branch === undefined || isProduction(metadata, branch)) return [];
       const project = metadata.byId('projects', branch.project_id)!;
       return {

@@ -6,16 +6,12 @@
 import { StrataError } from '../../base/errors.ts';
 import { readTime } from '../../base/time-parser.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
-import { IS_VISIBLE } from '../metadata/conditions.ts';
-import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
+import { IS_VISIBLE, visibleBranch } from '../metadata/conditions.ts';
+import { db, lit } from '../metadata/query.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
 
 type Expiry = Pick<BranchRow, 'expires_at' | 'ttl_seconds'>;
-
-const visibleBranch = prepared((id: Parameter<string>) =>
-  db.selectFrom('branches').selectAll().where('id', '=', id).where(IS_VISIBLE),
-);
 
 /** Parses a request's `expires_at`: a time, or null for no expiration. Returns undefined if the field is absent. */
 export function expiryAt(text: string | null | undefined, nowMs: number): Expiry | undefined {

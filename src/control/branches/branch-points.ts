@@ -260,10 +260,8 @@ export class BranchPoints {
     const restores = this.#restoresSince(branch.id, timestampUs);
     if (restores.every((restore) => timestampUs <= restore.shared_until_us)) return branch;
     for (const restore of restores) {
-      const backup = this.#context.metadata.get(
-        db.selectFrom('branches').selectAll().where('id', '=', restore.backup_id).where('deleted_at', 'is', null),
-      );
-      if (backup !== undefined) return this.#keeperOf(backup, timestampUs);
+      const backup = this.#context.metadata.byId('branches', restore.backup_id);
+      if (backup?.deleted_at === null) return this.#keeperOf(backup, timestampUs);
       if (timestampUs <= restore.shared_until_us) continue;
       throw new StrataError(
         'history-gone',

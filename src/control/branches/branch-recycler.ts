@@ -6,18 +6,14 @@
  * string of the previous test cannot reach the next one.
  */
 import type { EndpointRow } from '../metadata/metadata.ts';
-import { db, type Parameter, prepared } from '../metadata/query.ts';
 import type { BranchParts } from './branch-parts.ts';
+import { timelinesStartingIn } from '../metadata/conditions.ts';
 
 /**
  * The branch columns to ignore when checking whether a test has changed its branch. Renewing the branch's expiry or
  * starting its compute changes them.
  */
 const IGNORED = { expires_at: 0, ttl_seconds: 0, updated_at: 0, copies_subscriptions: 0 };
-
-const childrenOf = prepared((timelineId: Parameter<string>) =>
-  db.selectFrom('branches').select('id').where('ancestor_timeline_id', '=', timelineId),
-);
 
 export interface RecyclerParts extends Omit<BranchParts, 'branches'> {
   /** Resolves to true if neither the pageserver nor a safekeeper has WAL of the timeline. */
@@ -72,7 +68,7 @@ export class BranchRecycler {
   #describe(): string | undefined {
     const { context, catalog } = this.#parts;
     const branch = context.metadata.byId('branches', this.#branchId);
-    if (branch === undefined || context.metadata.has(childrenOf(branch.timeline_id))) return undefined;
+    if (branch === undefined || context.metadata.has(timelinesStartingIn(branch.timeline_id))) return undefined;
     return JSON.stringify([{ ...branch, ...IGNORED }, catalog.roles(branch.id), catalog.databases(branch.id)]);
   }
 }

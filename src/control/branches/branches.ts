@@ -27,10 +27,18 @@ import { protectionOf, restrictCopies } from '../access/restriction.ts';
 import { assertWithinSandbox } from '../access/sandbox-limits.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
-import { IS_HELD, IS_NOT_SHARD, IS_STORED, IS_UNFINISHED, IS_VISIBLE, matchesSearch } from '../metadata/conditions.ts';
+import {
+  IS_HELD,
+  IS_NOT_SHARD,
+  IS_STORED,
+  IS_UNFINISHED,
+  matchesSearch,
+  storedOwnerOf,
+  visibleBranch,
+} from '../metadata/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import { forgetRestores } from '../access/restore-chains.ts';
-import { homeOf, retainedShards, updateShardsOf } from '../metadata/shard-layouts.ts';
+import { homeOf, isShard, retainedShards, updateShardsOf } from '../metadata/shard-layouts.ts';
 import { RestrictedRows } from './restricted-rows.ts';
 import { ShardCopies } from './shard-copies.ts';
 import { type CopyPoint, ShardCuts } from './shard-cuts.ts';
@@ -74,10 +82,6 @@ export interface BranchChange {
 
 type ListQuery = QueryOf<'GET /projects/:project/branches'>;
 type SortedQuery = ListQuery & Required<Pick<ListQuery, 'sort_by' | 'sort_order'>>;
-
-const visibleBranch = prepared((id: Parameter<string>) =>
-  db.selectFrom('branches').selectAll().where('id', '=', id).where(IS_VISIBLE).where(IS_NOT_SHARD),
-);
 
 const defaultBranchOf = prepared((projectId: Parameter<string>) =>
   db.selectFrom('branches').selectAll().where('project_id', '=', projectId).where('is_default', '=', lit(1)),
@@ -311,9 +315,7 @@ export class Branches {
     const { metadata, operations, now } = this.#context;
     const { id = newBranchId() } = retained;
     const operationId = metadata.transaction(() => {
-      const owner = metadata.get(
-        db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId).where(IS_STORED),
-      );
+      const owner = metadata.get(storedOwnerOf(timelineId));
       if (owner === undefined)
         throw new StrataError('unavailable', 'a required branch was removed concurrently: try again');
       const { project_id: projectId } = owner;
@@ -560,7 +562,8 @@ export class Branches {
   }
 
   find(branchId: string): BranchRow | undefined {
-    return this.#context.metadata.get(visibleBranch(branchId));
+    const branch = this.#context.metadata.get(visibleBranch(branchId));
+    return branch === undefined || isShard(branch) ? undefined : branch;
   }
 
   /**

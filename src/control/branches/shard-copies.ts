@@ -10,8 +10,7 @@ import { newBranchId } from '../core/ids.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';
-import { IS_STORED } from '../metadata/conditions.ts';
-import { db } from '../metadata/query.ts';
+import { storedOwnerOf } from '../metadata/conditions.ts';
 import {
   insertLayout,
   servingShards,
@@ -108,8 +107,7 @@ export class ShardCopies {
 
   #insertShard(home: BranchRow, name: string, cut: ShardCut, { source, timelineId, lsn }: ShardPoint): string {
     const { metadata } = this.#context;
-    const stored = db.selectFrom('branches').select('id').where('timeline_id', '=', timelineId).where(IS_STORED);
-    const owner = metadata.get(stored);
+    const owner = metadata.get(storedOwnerOf(timelineId));
     if (owner === undefined) throw shardsGone(cut.timeUs);
     const row = insertBranch(metadata, {
       ...shardColumns(home, newBranchId(), name),
@@ -121,8 +119,7 @@ export class ShardCopies {
       catalog_is_seen: cut.isHead && this.#catalog.isInSync(source) ? 1 : 0,
       created_at: home.created_at,
     });
-    const branch = metadata.byId('branches', owner.id)!;
-    this.#catalog.inherit(row.id, source, { branch, keeper: source, lsn, isHead: cut.isHead });
+    this.#catalog.inherit(row.id, source, { branch: owner, keeper: source, lsn, isHead: cut.isHead });
     // If the home shard must replace inherited credentials, this shard must too. It keeps none of its passwords,
     // because the router checks passwords only at the home shard.
     if (home.inherited_secrets !== null) this.#catalog.isolate(row.id, home.inherited_secrets, () => false);

@@ -31,12 +31,9 @@ export async function answerQuestion(
   question: SqlQuestion,
   signal: AbortSignal,
 ): Promise<SqlAnswer> {
-  const ofEndpoint = db
-    .selectFrom('branches')
-    .innerJoin('endpoints', 'branches.id', 'branch_id')
-    .selectAll('branches')
-    .where('endpoints.id', '=', endpointId);
-  const own = homeOf(parts.context.metadata, parts.context.metadata.get(ofEndpoint)!)!;
+  const { metadata } = parts.context;
+  const { branch_id: branchId } = metadata.byId('endpoints', endpointId)!;
+  const own = homeOf(metadata, metadata.byId('branches', branchId)!)!;
   if (own.kind !== 'branch') {
     // Reject a diff that SQL code requests from within an internal branch, to prevent recursion. A diff reads internal
     // branches and may run user code in them, which could request another diff.
@@ -66,7 +63,7 @@ export async function answerQuestion(
     return rowsAnswer(parts, points, question, shownRows, signal).finally(() => {
       // A branch may have received restricted rows meanwhile.
       for (const { id } of [branch, base ?? branch]) {
-        if (parts.context.metadata.byId('branches', id)?.restricted === 1) named(id);
+        if (metadata.byId('branches', id)?.restricted === 1) named(id);
       }
     });
   });

@@ -9,6 +9,7 @@ import { db } from '../metadata/query.ts';
 import { followOfTimeline, lastFollowOf } from '../metadata/follows.ts';
 import type { BranchRow, FollowRow, Metadata } from '../metadata/metadata.ts';
 import { DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
+import { ownerOfTimeline } from '../metadata/conditions.ts';
 
 /**
  * Marks the import as finished, and adds the notes that the imported cluster's first start produced. Call it in the
@@ -67,9 +68,8 @@ export function sourceStateOf(context: ControlContext, branch: BranchRow): Sourc
 }
 
 function rootTimelineOf(metadata: Metadata, branch: BranchRow): string {
-  const branches = db.selectFrom('branches').selectAll();
   for (let root = branch; ;) {
-    const ancestor = metadata.get(branches.where('timeline_id', '=', root.ancestor_timeline_id));
+    const ancestor = metadata.get(ownerOfTimeline(root.ancestor_timeline_id));
     if (ancestor === undefined || ancestor.id === root.id) return root.timeline_id;
     root = ancestor;
   }

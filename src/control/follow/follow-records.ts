@@ -5,7 +5,7 @@ import type { RecordedSource } from '../../api/follow/source-state.ts';
 import type { ServerIdentity } from '../../follow/source/source-objects.ts';
 import type { ControlContext } from '../core/context.ts';
 import { sealSourceRecord, sourceRecordOf } from '../endpoints/adoption-notes.ts';
-import { IS_VISIBLE } from '../metadata/conditions.ts';
+import { visibleBranch } from '../metadata/conditions.ts';
 import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
 
@@ -43,7 +43,7 @@ export class FollowRecords {
 
   /** Returns the followed branch, or undefined if it or its project is deleted. */
   branchOf({ branch_id: id }: FollowRow): BranchRow | undefined {
-    return this.#context.metadata.get(db.selectFrom('branches').selectAll().where('id', '=', id).where(IS_VISIBLE));
+    return this.#context.metadata.get(visibleBranch(id));
   }
 
   insert(branch: BranchRow, { method, source, exclusions }: NewCopy, copyJobs: number | null = null): FollowRow {

@@ -8,6 +8,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
 import type { Metadata } from '../metadata/metadata.ts';
 import { db, lit, type Parameter, prepared, type Query } from '../metadata/query.ts';
+import { timelinesStartingIn } from '../metadata/conditions.ts';
 
 interface Base {
   readonly name: string;
@@ -105,20 +106,13 @@ const userBranchOf = prepared((timelineId: Parameter<string>) =>
     .where((eb) => eb('deleted_at', 'is', null).or('recoverable_until', 'is not', null))
     .where('kind', '=', lit('branch')),
 );
-const childrenOf = prepared((timelineId: Parameter<string>) =>
-  db
-    .selectFrom('branches')
-    .select(['timeline_id', 'ancestor_lsn'])
-    .where('ancestor_timeline_id', '=', timelineId)
-    .whereRef('timeline_id', '<>', 'ancestor_timeline_id'),
-);
 
 /** Returns true if the history of a user's branch contains the timeline up to at least `lsn`. */
 function isUsed(metadata: Metadata, timelineId: string, lsn: Lsn = 0): boolean {
   const reached = new Set([timelineId]);
   for (const id of reached) {
     if (metadata.has(userBranchOf(id))) return true;
-    for (const child of metadata.all(childrenOf(id))) {
+    for (const child of metadata.all(timelinesStartingIn(id))) {
       if (id !== timelineId || child.ancestor_lsn >= lsn) reached.add(child.timeline_id);
     }
   }

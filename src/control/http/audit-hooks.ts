@@ -10,10 +10,10 @@ import { type Actor, countRejection, type Entity, entityOf, outcomeOf, requestEn
 import type { Control } from '../control.ts';
 import { type PendingEntry, STATUS_UNKNOWN } from '../core/audit-log.ts';
 import type { MetadataChange } from '../metadata/metadata.ts';
-import { db } from '../metadata/query.ts';
 import { isOutOfSpace } from '../metadata/sqlite-database.ts';
 import { isReadOnly } from '../routes/access.ts';
 import { isAllowedOnFullDisk } from './full-disk.ts';
+import { ownerOfTimeline } from '../metadata/conditions.ts';
 
 /**
  * A read request is recorded if its route has one of these actions. `platform.manage` covers backups and WAL, and
@@ -151,9 +151,7 @@ function withBranch(control: Control, named: Entity, request: FastifyRequest): E
   const { log = null, timeline } = request.params as Readonly<Record<string, string | undefined>>;
   const branchId = entity['branch_id'] ?? metadata.byId('endpoints', entity['endpoint_id'] ?? log)?.branch_id;
   const branch =
-    timeline === undefined
-      ? metadata.byId('branches', branchId ?? null)
-      : metadata.get(db.selectFrom('branches').selectAll().where('timeline_id', '=', timeline));
+    timeline === undefined ? metadata.byId('branches', branchId ?? null) : metadata.get(ownerOfTimeline(timeline));
   // Add nothing if the branch belongs to another project than the request does. That branch's name must not appear in
   // this project's audit log.
   if (branch === undefined || (entity['project_id'] ?? branch.project_id) !== branch.project_id) return entity;

@@ -6,10 +6,10 @@ import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import { areSeparate } from '../endpoints/isolation.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { db } from '../metadata/query.ts';
 import type { History } from './merge-base.ts';
 import type { MergeParts } from './merge-parts.ts';
 import { findChange } from './stale-preview.ts';
+import { ownerOfTimeline } from '../metadata/conditions.ts';
 
 /** Describes a fast-forward or its undo, which both replace a branch's contents. */
 export interface Replacement {
@@ -80,7 +80,7 @@ export function comesFromSeparateBranch(
   { context: { metadata } }: MergeParts,
   { branch, contents }: Replacement,
 ): boolean {
-  const source = metadata.get(db.selectFrom('branches').selectAll().where('timeline_id', '=', contents.timelineId));
+  const source = metadata.get(ownerOfTimeline(contents.timelineId));
   return source === undefined || areSeparate(metadata, metadata.byId('branches', branch.id)!, source);
 }
 

@@ -9,7 +9,7 @@ import type { Counterparts, RowMerge } from '../../api/row-comparison.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
 import { branchPointOf } from '../metadata/branch-versions.ts';
-import { IS_STORED } from '../metadata/conditions.ts';
+import { IS_STORED, storedOwnerOf } from '../metadata/conditions.ts';
 import { db } from '../metadata/query.ts';
 import { requireClusterVersion } from '../metadata/settings.ts';
 import { earlierMerges, renumberingsOf } from './earlier-merges.ts';
@@ -149,9 +149,7 @@ export async function lastRetained(
   { metadata, storage }: ControlContext,
   { timelineId, lsn }: BranchPoint,
 ): Promise<Candidate | undefined> {
-  const owner = metadata.get(
-    db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId).where(IS_STORED),
-  );
+  const owner = metadata.get(storedOwnerOf(timelineId));
   if (owner === undefined) return undefined;
   const held = db
     .selectFrom('branches')

@@ -142,3 +142,17 @@ function projectIsLive(projectId: Expression<string>): Condition {
 export const ownerOfTimeline = prepared((timelineId: Parameter<string>) =>
   db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId),
 );
+
+/** Like `ownerOfTimeline`, but only if the timeline exists in storage. */
+export const storedOwnerOf = prepared((timelineId: Parameter<string>) =>
+  db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId).where(IS_STORED),
+);
+
+/** Selects the timelines that start in this one. A root timeline that names itself as its ancestor is among them. */
+export const timelinesStartingIn = prepared((timelineId: Parameter<string>) =>
+  db.selectFrom('branches').select(['timeline_id', 'ancestor_lsn']).where('ancestor_timeline_id', '=', timelineId),
+);
+
+export const visibleBranch = prepared((id: Parameter<string>) =>
+  db.selectFrom('branches').selectAll().where('id', '=', id).where(IS_VISIBLE),
+);

@@ -9,7 +9,7 @@ import type { BucketRange, ShardSpec } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import { db, lit, type Parameter, prepared } from './query.ts';
 import type { BranchRow, Row, Metadata } from './metadata.ts';
-import { heldBy } from './conditions.ts';
+import { heldBy, ownerOfTimeline } from './conditions.ts';
 
 export const HOME_SHARD = 's1';
 
@@ -42,9 +42,6 @@ const newestFirst = (timelineId: Parameter<string>) =>
   db.selectFrom('shard_layouts').selectAll().where('timeline_id', '=', timelineId).orderBy('version', 'desc');
 const allOfTimeline = prepared(newestFirst);
 const lastOfTimeline = prepared((timelineId: Parameter<string>) => newestFirst(timelineId).limit(lit(1)));
-export const branchOfTimeline = prepared((timelineId: Parameter<string>) =>
-  db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId),
-);
 const shardsOfTimeline = prepared((timelineId: Parameter<string>) => heldBy('shard', timelineId));
 
 /** Returns the timeline's newest layout, which has no shards if the branch is no longer sharded. */
@@ -134,7 +131,7 @@ export function isShard({ kind }: Pick<BranchRow, 'kind'>): boolean {
 
 /** Returns a shard's home branch. A branch that is not a shard is its own home. */
 export function homeOf(metadata: Metadata, branch: BranchRow): BranchRow | undefined {
-  return isShard(branch) ? metadata.get(branchOfTimeline(branch.holder!)) : branch;
+  return isShard(branch) ? metadata.get(ownerOfTimeline(branch.holder!)) : branch;
 }
 
 /** Returns true for a temporary branch, and for each shard of one. */
