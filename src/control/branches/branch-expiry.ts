@@ -6,8 +6,8 @@
 import { StrataError } from '../../base/errors.ts';
 import { readTime } from '../../base/time-parser.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
-import { IS_VISIBLE, visibleBranch } from '../metadata/conditions.ts';
-import { db, lit } from '../metadata/query.ts';
+import { childrenOf, visibleBranch } from '../metadata/conditions.ts';
+import { lit } from '../metadata/query.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
 
@@ -53,14 +53,8 @@ export function assertMayExpire(metadata: Metadata, branch: BranchRow): BranchRo
   if (expiresAt === null) return branch;
   requireAllowed(metadata, branch, 'expire');
   const child = metadata.get(
-    db
-      .selectFrom('branches')
-      .selectAll()
-      .where('parent_id', '=', branch.id)
+    childrenOf(branch.id)
       .where((eb) => eb('expires_at', 'is', null).or('expires_at', '>', expiresAt))
-      .where('kind', '=', lit('branch'))
-      .where(IS_VISIBLE)
-      .orderBy('created_at')
       .limit(lit(1)),
   );
   if (child === undefined) return branch;

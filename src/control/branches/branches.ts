@@ -28,6 +28,7 @@ import { assertWithinSandbox } from '../access/sandbox-limits.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
 import {
+  childrenOf,
   IS_HELD,
   IS_NOT_SHARD,
   IS_STORED,
@@ -525,23 +526,11 @@ export class Branches {
    * that owns `timelineId` is deleted and has no child timeline left.
    */
   #removeWaiting(timelineId: string): void {
-    const branch = this.#context.metadata.get(
-      removable()
-        .where('timeline_id', '=', timelineId)
-        .where((eb) =>
-          eb.not(
-            eb.exists(
-              eb
-                .selectFrom('operations')
-                .select('operations.id')
-                .whereRef('branch_id', '=', 'branches.id')
-                .where('action', '=', lit('delete_timeline'))
-                .where(IS_UNFINISHED),
-            ),
-          ),
-        ),
-    );
-    if (branch !== undefined && !this.#hasChildTimelines(branch)) this.#beginRemoval(branch);
+    const { metadata } = this.#context;
+    const branch = metadata.get(removable().where('timeline_id', '=', timelineId));
+    if (branch === undefined || this.#hasChildTimelines(branch)) return;
+    const running = db.selectFrom('operations').select('id').where('branch_id', '=', branch.id).where(IS_UNFINISHED);
+    if (!metadata.has(running.where('action', '=', lit('delete_timeline')))) this.#beginRemoval(branch);
   }
 
   #beginRemoval(branch: BranchRow, why = ''): string {
@@ -606,18 +595,9 @@ export class Branches {
     // A masked or followed branch may be deleted before it is ready. That cancels its initial copy, which can take
     // hours.
     if (branch.init_source !== 'masked' && branch.follow_method === null) this.#refuseUnready(branch);
-    const children = this.#context.metadata.all(
-      // Find the child branches that the user must delete before this branch. Internal branches do not count. Neither
-      // do the default branch and those that the caller may not delete, which would block the deletion forever.
-      db
-        .selectFrom('branches')
-        .selectAll()
-        .where('parent_id', '=', branch.id)
-        .where('is_default', '=', lit(0))
-        .where('deleted_at', 'is', null)
-        .where('kind', '=', lit('branch'))
-        .orderBy('created_at'),
-    );
+    // Find the child branches that the user must delete before this branch. Internal branches do not count. Neither
+    // do the default branch and those that the caller may not delete, which would block the deletion forever.
+    const children = this.#context.metadata.all(childrenOf(branch.id).where('is_default', '=', lit(0)));
     const blocking = children.filter((child) => access?.may('branch.manage', child) ?? true).slice(0, 5);
     if (blocking.length === 0) return;
     const names = blocking.map((child) => child.name).join(', ');

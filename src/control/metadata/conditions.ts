@@ -112,6 +112,12 @@ export function heldBy(kind: BranchKind, holder: string | Parameter<string> | nu
   return db.selectFrom('branches').selectAll().where('kind', '=', lit(kind)).where('holder', '=', holder);
 }
 
+/** Selects the child branches that users can see, oldest first. */
+export function childrenOf(branchId: string) {
+  const children = db.selectFrom('branches').selectAll().where('parent_id', '=', branchId);
+  return children.where('kind', '=', lit('branch')).where(IS_VISIBLE).orderBy('created_at');
+}
+
 /** Selects the backup branches that hold the branch's data from before its restores and swaps. */
 export function backupsOf(branchId: string) {
   return db
