@@ -7,8 +7,8 @@
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
 import type { Metadata } from '../metadata/metadata.ts';
-import { db, lit, type Parameter, prepared, type Query } from '../metadata/query.ts';
-import { timelinesStartingIn } from '../metadata/conditions.ts';
+import { db, lit, type Query } from '../metadata/query.ts';
+import { isRemoved, ownerOfTimeline, timelinesStartingIn } from '../metadata/conditions.ts';
 
 interface Base {
   readonly name: string;
@@ -98,20 +98,12 @@ function wantedSources(nowMs: number): Query<Base> {
     .$narrowType<{ lsn: number }>();
 }
 
-const userBranchOf = prepared((timelineId: Parameter<string>) =>
-  db
-    .selectFrom('branches')
-    .select('id')
-    .where('timeline_id', '=', timelineId)
-    .where((eb) => eb('deleted_at', 'is', null).or('recoverable_until', 'is not', null))
-    .where('kind', '=', lit('branch')),
-);
-
 /** Returns true if the history of a user's branch contains the timeline up to at least `lsn`. */
 function isUsed(metadata: Metadata, timelineId: string, lsn: Lsn = 0): boolean {
   const reached = new Set([timelineId]);
   for (const id of reached) {
-    if (metadata.has(userBranchOf(id))) return true;
+    const owner = metadata.get(ownerOfTimeline(id));
+    if (owner?.kind === 'branch' && !isRemoved(owner)) return true;
     for (const child of metadata.all(timelinesStartingIn(id))) {
       if (id !== timelineId || child.ancestor_lsn >= lsn) reached.add(child.timeline_id);
     }

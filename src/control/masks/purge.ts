@@ -17,6 +17,7 @@ import { maskedBranches, type MaskParts, storedReview, storedRules } from './mas
 import type { MaskedBranches, RefreshOptions } from './masked-branches.ts';
 import { correctedRules, ruleVersions } from './rule-versions.ts';
 import { hasUnknownKind } from '../metadata/kinds/branch-kinds.ts';
+import { isRemoved } from '../metadata/conditions.ts';
 
 interface PurgeSteps extends Pick<RefreshOptions, 'onProgress'> {
   /** Called for each branch and snapshot, in the transaction that destroys it. */
@@ -91,7 +92,7 @@ function predecessorsOf(metadata: Metadata, branch: BranchRow, rows: readonly Br
 function planPurge(metadata: Metadata, masked: BranchRow, origins: readonly BranchPoint[]) {
   // Skip the branches that are already being removed, and shards, which are removed with their branch.
   const holders = holdersThroughMasks(metadata, masked.project_id, origins)
-    .filter((each) => each.deleted_at === null || each.recoverable_until !== null || each.kind !== 'branch')
+    .filter((each) => !isRemoved(each))
     .filter((each) => each.kind !== 'shard');
   const others = holders.filter(({ id }) => id !== masked.id || masked.init_source !== 'masked');
   const kept = others.filter((each) => isListed(each) && reasonToKeep(each) !== undefined);

@@ -1,7 +1,7 @@
 /** Conditions and lookups that several queries share. A condition's comment names the table to select from. */
 import { type Expression, expressionBuilder, sql, type SqlBool } from 'kysely';
 import { db, lit, type Parameter, prepared } from './query.ts';
-import { TEMPORARY_ENDPOINT } from './metadata.ts';
+import { type BranchRow, TEMPORARY_ENDPOINT } from './metadata.ts';
 import type { Tables } from './tables.ts';
 import type { BranchKind } from './kinds/branch-kinds.ts';
 
@@ -29,6 +29,11 @@ export const IS_HELD: Condition = branches.or([
   branches('branches.recoverable_until', 'is not', null),
   branches('branches.kind', '<>', lit('branch')),
 ]);
+
+/** Returns true if the branch is deleted and not held, so that its row remains only until its timeline is gone. */
+export function isRemoved(branch: Pick<BranchRow, 'kind' | 'deleted_at' | 'recoverable_until'>): boolean {
+  return branch.deleted_at !== null && branch.recoverable_until === null && branch.kind === 'branch';
+}
 
 /**
  * Condition on `branches`: the branch's timeline exists in storage. The branch must be in the state `ready`. A deleted

@@ -7,7 +7,7 @@
  */
 import { NO_LIMITS, QUOTA_FIELDS, type QuotaLimits } from '../../api/settings/quotas.ts';
 import { isProductionHome } from '../core/production.ts';
-import { IS_IN_LIVE_PROJECT, IS_SHARD, IS_STORED } from '../metadata/conditions.ts';
+import { IS_IN_LIVE_PROJECT, IS_SHARD, IS_STORED, isRemoved } from '../metadata/conditions.ts';
 import type { BranchRow, Metadata, Row } from '../metadata/metadata.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import { requireClusterVersion } from '../metadata/settings.ts';
@@ -83,8 +83,7 @@ export function coveredBranches(metadata: Metadata, holder: Holder, removedIds?:
     .filter((row) => row.kind !== 'shard' && row.kind !== 'temporary' && covers(holder, row))
     .map((row) => ({
       ...{ ...row, homeId: row.id, isProduction: isProductionHome(row) },
-      isRemoved:
-        removedIds?.has(row.id) || (row.kind === 'branch' && row.deleted_at !== null && row.recoverable_until === null),
+      isRemoved: removedIds?.has(row.id) || isRemoved(row),
     }));
   const byTimeline = new Map(homes.map((home) => [home.timeline_id, home]));
   for (const { holder: homeTimelineId, ...shard } of metadata.all(stored.select('holder').where(IS_SHARD))) {

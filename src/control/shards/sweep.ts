@@ -1,5 +1,5 @@
 /** Removes the layouts that ended before the retention period, and the shards that no layout needs. */
-import { IS_SHARD } from '../metadata/conditions.ts';
+import { IS_SHARD, isRemoved } from '../metadata/conditions.ts';
 import { db } from '../metadata/query.ts';
 import { branchesWithLayouts, homeOf, isInLayout, layoutsOf } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
@@ -32,8 +32,4 @@ function removeOldLayouts({ context: { metadata, now } }: ShardParts, home: Bran
       .where('timeline_id', '=', home.timeline_id)
       .where('version', '<', oldestNeeded.version),
   );
-}
-
-function isRemoved({ deleted_at: deletedAt, recoverable_until: until, kind }: BranchRow): boolean {
-  return deletedAt !== null && until === null && kind === 'branch';
 }
