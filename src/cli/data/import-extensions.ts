@@ -4,14 +4,12 @@ import { JOB_SCHEDULER, JOBS_DATABASE, librariesFor, WAKE_FOR_JOBS } from '../..
 import { quoteForShell } from '../../base/format.ts';
 import type { ImportSource } from '../../pg-tools/import-source.ts';
 import { adaptJobs } from '../../pg-tools/restore/scheduled-jobs.ts';
-import type { CliContext } from '../client/context.ts';
 import type { SelectedPlatform } from '../client/platform.ts';
 import { restartActive } from '../projects/projects.ts';
 import type { Target } from './import-target.ts';
 
 /** Makes a new project preload the libraries that the source's extensions need, as far as the platform allows them. */
 export async function preloadLibraries(
-  context: CliContext,
   platform: SelectedPlatform,
   source: ImportSource,
   { project, isNew }: Target,

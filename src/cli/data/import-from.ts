@@ -8,13 +8,14 @@
 import { once } from 'node:events';
 import type { Client } from 'pg';
 import { clientJobs } from '../../api/client/client-jobs.ts';
-import type { Job } from '../../api/jobs/job.ts';
+import { Job } from '../../api/jobs/job.ts';
 import { withClient } from '../projects/connect.ts';
 import { type CliContext, openPlatform } from '../client/context.ts';
 import { openFileSource } from '../../pg-tools/restore/file-source.ts';
 import { type Restored, restore } from '../../pg-tools/restore/restore.ts';
 import { readScript } from '../../pg-tools/restore/sql-script.ts';
 import { CliError } from '../../base/cli-error.ts';
+import { toStrataError } from '../../base/errors.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
 import { finishJobs, preloadLibraries } from './import-extensions.ts';
 import { resizeBuffers } from './import-buffers.ts';
@@ -50,14 +51,14 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
   const interrupted = new AbortController();
   const { signal } = interrupted;
   let isInspecting = true;
-  const work = async (job?: Job): Promise<void> => {
-    job?.signal.addEventListener('abort', () => interrupted.abort(new CliError('the import was cancelled')));
+  const work = async (job: Job): Promise<void> => {
+    job.signal.addEventListener('abort', () => interrupted.abort(new CliError('the import was cancelled')));
     const { source, sourceRoles } = await inspect(context, options, signal, job);
     isInspecting = false;
     const target = await openTarget(platform, options, source, existing);
     try {
       await assertEmpty(target, options);
-      await preloadLibraries(context, platform, source, target);
+      await preloadLibraries(platform, source, target);
       const roles = sourceRoles && (await importRoles(platform, sourceRoles, target));
       const database = await openDatabase(source, target);
       const copied = await copy(context, source, target, database.encoding, options.roles, signal, job);
@@ -70,7 +71,9 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
       await withSession(target, signal, (client) => client.query('SET statement_timeout = 0; ANALYZE')).catch(() => {});
       if (!signal.aborted) {
         await resizeBuffers(context, platform, target).catch((error: unknown) =>
-          context.printError(`could not adjust the shared buffers (${messageOf(error)}): run "strata doctor"`),
+          context.printError(
+            `could not adjust the shared buffers (${toStrataError(error).message}): run "strata doctor"`,
+          ),
         );
       }
       const durationMs = context.now() - startedMs;
@@ -84,7 +87,8 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
   process.on('SIGTERM', onSignal);
   try {
     // The platform sets this variable when it runs the command for an operation of its own.
-    if (context.environment['STRATA_OPERATION'] !== undefined) await work();
+    const operationId = context.environment['STRATA_OPERATION'];
+    if (operationId !== undefined) await work(new Job(operationId));
     else await clientJobs(platform.api).perform('dump_import', { branchId: existing?.branchId }, work);
   } finally {
     process.off('SIGINT', onSignal);
@@ -97,18 +101,18 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
  * Opens the source and reads its roles. This reads a whole dump, or waits for a server, so it can take long. It changes
  * nothing, so the signal abandons it.
  */
-async function inspect(context: CliContext, options: ImportFromOptions, signal: AbortSignal, job: Job | undefined) {
-  if (job !== undefined) job.progress = () => 'inspecting the source';
+async function inspect(context: CliContext, options: ImportFromOptions, signal: AbortSignal, job: Job) {
+  job.progress = () => 'inspecting the source';
   const read = async () => {
     const source = await openSource(context, options);
     return { source, sourceRoles: options.roles ? await readSourceRoles(source) : undefined };
   };
   const abandon = async (): Promise<never> => {
     if (!signal.aborted) await once(signal, 'abort');
-    throw new CliError(`${messageOf(signal.reason)}; nothing was changed`);
+    throw new CliError(`${toStrataError(signal.reason).message}; nothing was changed`);
   };
   const inspected = await Promise.race([abandon(), read()]);
-  if (job !== undefined) job.progress = () => 'preparing the target';
+  job.progress = () => 'preparing the target';
   return inspected;
 }
 
@@ -125,12 +129,12 @@ async function copy(
   encoding: string,
   keepsOwners: boolean,
   signal: AbortSignal,
-  job: Job | undefined,
+  job: Job,
 ): Promise<{ restored: Restored; jobNotes: string[]; bytes: number }> {
   const print = throttledPrinter<Progress>(context, (at, elapsedMs) => progressLine(source, at, elapsedMs));
   let progress: Progress = { bytes: 0, table: '', tableCount: 0 };
   const startedMs = context.now();
-  if (job !== undefined) job.progress = () => progressLine(source, progress, context.now() - startedMs);
+  job.progress = () => progressLine(source, progress, context.now() - startedMs);
   const advance = (by: Partial<Progress>): void => print((progress = { ...progress, ...by }));
   const script = async function* (): AsyncGenerator<Buffer> {
     for await (const chunk of source.script(encoding)) {
@@ -176,7 +180,7 @@ async function cleanUpFailedImport(
   { project, isNew }: Target,
   error: unknown,
 ): Promise<CliError> {
-  const what = messageOf(error);
+  const what = toStrataError(error).message;
   const failure = (advice: string): CliError => new CliError(`${what}${advice}`, 1, { cause: error });
   if (!isNew) {
     const isUntouched = error instanceof CliError && error.message.includes('--into-nonempty');
@@ -192,18 +196,13 @@ async function cleanUpFailedImport(
     await platform.api.request('DELETE /projects/:project', { project: project.id, query: { failed_import: true } });
     return failure('; the new project was removed');
   } catch (problem) {
-    if (problem instanceof CliError && problem.code === 'CONFLICT') return failure(`; ${problem.message}`);
-    return failure(
-      `; could not remove the new project (${messageOf(problem)}): strata projects delete --now ${project.id}`,
-    );
+    const { message } = toStrataError(problem);
+    if (problem instanceof CliError && problem.code === 'CONFLICT') return failure(`; ${message}`);
+    return failure(`; could not remove the new project (${message}): strata projects delete --now ${project.id}`);
   }
 }
 
 /** The platform removes an incomplete project at its next start. */
 async function keepProject({ api }: SelectedPlatform, project: string): Promise<void> {
   await api.request('PATCH /projects/:project', { project, body: { project: { incomplete: false } } });
-}
-
-function messageOf(error: unknown): string {
-  return error instanceof Error ? error.message : String(error);
 }
