@@ -37,8 +37,6 @@ export const queries = new QueryClient({
 
 interface RequestOptions {
   readonly signal?: AbortSignal;
-  /** The ID under which the request's progress can be read. */
-  readonly requestId?: string;
 }
 
 class BrowserClient extends ApiClient<RequestOptions> {
@@ -58,16 +56,12 @@ class BrowserClient extends ApiClient<RequestOptions> {
 
 export const api = new BrowserClient();
 
-async function send(
-  { method, path, body }: EncodedRequest,
-  { signal, requestId }: RequestOptions = {},
-): Promise<Response> {
+async function send({ method, path, body }: EncodedRequest, { signal }: RequestOptions = {}): Promise<Response> {
   const isBinary = body instanceof Blob;
   const request = {
     method,
     headers: {
       authorization: `Bearer ${currentKey() ?? ''}`,
-      ...(requestId === undefined ? {} : { 'x-request-id': requestId }),
       ...(body === undefined ? {} : { 'content-type': `application/${isBinary ? 'octet-stream' : 'json'}` }),
     },
     body: body === undefined ? null : isBinary ? body : JSON.stringify(body),

@@ -1,5 +1,4 @@
 /** Ends following by a cutover or by `follow stop`, or starts it again with a new copy. */
-import { useQuery } from '@tanstack/preact-query';
 import { useEffect, useState } from 'preact/hooks';
 import type { Branch } from '../../api/v2/branches.ts';
 import type { Follow, Leftover, Login } from '../../api/v2/follow/follows.ts';
@@ -9,10 +8,9 @@ import { api } from '../api.ts';
 import { hidePassword } from '../connect/connection-forms.ts';
 import { CopyButton } from '../parts/command.tsx';
 import { Dialog } from '../parts/dialog.tsx';
+import { useOperations } from '../parts/jobs.tsx';
 import { Failure } from '../parts/notice.tsx';
 import { useFollow } from './follow-status.tsx';
-
-const PROGRESS_POLL_MS = 250;
 
 interface Outcome {
   readonly left_in_source: readonly Leftover[];
@@ -93,25 +91,13 @@ function CutoverDialog({ follow, onEnded, onClose }: EndingProps) {
   const [checksums, setChecksums] = useState(true);
   const [accepted, setAccepted] = useState<readonly string[]>([]);
   const [passwords, setPasswords] = useState('');
-  const [requestId, setRequestId] = useState<string>();
   // Closing the dialog cancels the cutover.
   const [closing] = useState(() => new AbortController());
   useEffect(() => () => closing.abort(), [closing]);
-  const step = useQuery({
-    queryKey: ['progress', requestId],
-    queryFn: ({ signal }) => api.request('GET /requests/:request/progress', { request: requestId!, signal }),
-    enabled: requestId !== undefined,
-    refetchInterval: PROGRESS_POLL_MS,
-  }).data?.progress;
+  const job = useOperations().data?.operations.find((each) => each.kind === 'cutover' && each.project_id === project);
   const cutOver = async () => {
-    const id = crypto.getRandomValues(new Uint32Array(4)).join('-');
     const body = { checksums, accepted_notes: accepted, passwords: parseRolePasswords(passwords) };
-    const input = { project, body, requestId: id, signal: closing.signal };
-    setRequestId(id);
-    const result = await api
-      .request('POST /projects/:project/follow/cutover', input)
-      .finally(() => setRequestId(undefined));
-    onEnded(result);
+    onEnded(await api.request('POST /projects/:project/follow/cutover', { project, body, signal: closing.signal }));
   };
   const isAccepted = notes.every((note) => accepted.includes(note));
   const command = [
@@ -159,7 +145,7 @@ function CutoverDialog({ follow, onEnded, onClose }: EndingProps) {
         </>
       )}
       <p role="status">
-        <b>{step}</b>
+        <b>{job?.progress}</b>
       </p>
     </Dialog>
   );
