@@ -9,9 +9,8 @@ import type { DiffParts } from '../diff/branch-rows.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { listedAnswer } from './commit-answers.ts';
 import { formatCommitId } from './commit-ids.ts';
-import { replacementNotes, wholeHistory } from './history-parts.ts';
+import { databaseOf, replacementNotes, wholeHistory } from './history-parts.ts';
 import { summarize } from './list-commits.ts';
-import { databaseOf, withPastCompute } from './past-states.ts';
 import { boundedHistory, resolveCommit, stateAt, statesAround } from './resolve-commits.ts';
 
 /** A commit after which the condition is true, and the result just before it. */
@@ -41,8 +40,8 @@ export async function bisect(
   const test = (lsn: Lsn) => {
     signal.throwIfAborted();
     testCount++;
-    const point = stateAt(keeper, lsn);
-    return withPastCompute(parts, keeper, point, (id) => computeAdmin.testCondition(id, database, query.sql, signal));
+    const run = (id: string) => computeAdmin.testCondition(id, database, query.sql, signal);
+    return parts.pastBranches.withCompute(keeper.project_id, stateAt(keeper, lsn), run);
   };
   const statesOf = (commit: Commit) => statesAround(metadata, keeper, commit);
 

@@ -134,3 +134,13 @@ export async function divideAt(
   const lsn = next === undefined ? Math.max(ownLsn, last?.lsn ?? 0) : Math.max(fromLsn, next.beforeLsn);
   return { lsn, next };
 }
+
+/** Returns the requested database, or else the branch's only one. */
+export function databaseOf({ catalog }: BranchParts, branch: BranchRow, requested: string | undefined): string {
+  const names = catalog.databases(branch.id).map(({ name }) => name);
+  if (requested !== undefined || names.length === 1) return requested ?? names[0]!;
+  throw new StrataError(
+    'bad-request',
+    `branch ${branch.name} has ${names.length} databases (${names.join(', ')}): specify one with --database (db_name)`,
+  );
+}

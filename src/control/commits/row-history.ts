@@ -15,9 +15,8 @@ import type { DiffParts } from '../diff/branch-rows.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { commitAnswer, newestFirst } from './commit-answers.ts';
 import { formatCommitId } from './commit-ids.ts';
-import { type HistoryPart, rangeOf, replacementNotes, sourceMode, timeOf } from './history-parts.ts';
+import { databaseOf, type HistoryPart, rangeOf, replacementNotes, sourceMode, timeOf } from './history-parts.ts';
 import { notInHistory } from './list-commits.ts';
-import { databaseOf, withPastCompute } from './past-states.ts';
 import { boundedHistory, stateAt, statesAround } from './resolve-commits.ts';
 
 /** A commit, with the row after and before it. Without a commit, the row is older than the searched history. */
@@ -133,7 +132,7 @@ class RowSearch {
     const lookup = { ...this.#lookup, later, keyNames: this.table?.key.map(({ name }) => name) };
     for (let missCount = 0; missCount < MISSES_MAX; missCount++) {
       this.#signal.throwIfAborted();
-      const found = await withPastCompute(this.#parts, keeper, stateAt(keeper, lsn), (id) =>
+      const found = await this.#parts.pastBranches.withCompute(keeper.project_id, stateAt(keeper, lsn), (id) =>
         computeAdmin.findRow(id, lookup, this.#signal),
       );
       if (!('isBeingDropped' in found) || lsn <= fromLsn) return found;

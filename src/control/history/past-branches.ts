@@ -109,6 +109,11 @@ export class PastBranches {
     return used;
   }
 
+  /** Calls `use` with the endpoint ID of a running compute that shows the state at `point`. */
+  withCompute<T>(projectId: string, point: PointOfBranch, use: (endpointId: string) => Promise<T>): Promise<T> {
+    return this.use(projectId, point, (past) => this.#parts.endpoints.lifecycle.withCompute(past, ({ id }) => use(id)));
+  }
+
   async #locate(projectId: string, point: PointOfBranch): Promise<PointOfBranch> {
     const { branches } = this.#parts;
     const branch = branches.ready(projectId, point.branchId);
@@ -145,16 +150,12 @@ export class PastBranches {
   }
 
   async #create(scope: TemporaryScope, projectId: string, point: PointOfBranch): Promise<BranchRow> {
-    const { branchId, lsn, timestamp, timelineId } = point;
+    const { branchId, lsn, timelineId } = point;
     const { projects, branches } = this.#parts;
-    const options = {
-      parent_id: branchId,
-      ...(lsn && { parent_lsn: lsn }),
-      ...(timestamp && { parent_timestamp: timestamp }),
-    };
     const endpoint = { type: 'read_write', suspend_timeout_seconds: NEVER_SUSPEND } as const;
     if (timelineId !== undefined)
       return branches.createAt({ timelineId, lsn: parseLsn(lsn!) }, scope.reserve(), endpoint);
+    const options = { parent_id: branchId };
     const findPoint = (parent: BranchRow) => this.#find(parent, point);
     return (await branches.create(projects.get(projectId), options, [endpoint], scope.reserve(), findPoint)).branch;
   }

@@ -68,9 +68,7 @@ export async function inspect(parts: MergeParts, replacement: Replacement): Prom
     };
   }
   const inventoryAt = (point: BranchPoint) =>
-    parts.pastBranches.use(branch.project_id, pointOf(branch, point), (copy) =>
-      parts.endpoints.lifecycle.withCompute(copy, ({ id }) => computeAdmin.inventory(id)),
-    );
+    parts.pastBranches.withCompute(branch.project_id, pointOf(branch, point), (id) => computeAdmin.inventory(id));
   const [before, incoming] = [await inventoryAt(origin), await inventoryAt(contents)];
   return findObstacle(branch.name, before, own, incoming) ?? { head, own, incoming };
 }
