@@ -1,4 +1,4 @@
-/** Builds the metadata row of a new branch, with defaults for the omitted columns. */
+/** Inserts the metadata row of a new branch, with defaults for the omitted columns. */
 import type { Lsn } from '../../postgres/lsn.ts';
 import { newTimelineId } from '../core/ids.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';
@@ -14,21 +14,33 @@ type RequiredColumn =
   | 'pg_build'
   | 'name'
   | 'created_at';
+type NewBranch = Pick<BranchRow, RequiredColumn> & Partial<BranchRow>;
 
-export function newBranchRow(row: Pick<BranchRow, RequiredColumn> & Partial<BranchRow>): BranchRow {
-  return {
+/** The defaults of the columns that stay with a branch. Even the backup of a restore does not inherit them. */
+export const UNINHERITED = {
+  is_default: 0,
+  protected: 0,
+  restricted_by: null,
+  copy_of: null,
+  restored_from: null,
+  restored_as: null,
+  restore_status: null,
+  backup_schedule: '[]',
+  backed_up_at: null,
+  annotation: '{}',
+  last_reset_at: null,
+} as const;
+
+export function insertBranch(metadata: Metadata, columns: NewBranch): BranchRow {
+  const row: BranchRow = {
     timeline_id: newTimelineId(),
     upgraded_lsn: null,
     parent_id: null,
     parent_lsn: null,
     parent_timestamp_us: null,
     state: 'init',
-    is_default: 0,
-    protected: 0,
     restricted: 0,
-    restricted_by: null,
     schema_source_id: null,
-    copy_of: null,
     inherited_secrets: null,
     isolated_lsn: 0,
     follow_method: null,
@@ -40,28 +52,18 @@ export function newBranchRow(row: Pick<BranchRow, RequiredColumn> & Partial<Bran
     disabled_subscriptions: '[]',
     ids_ahead: 0,
     ids_apart: 0,
-    annotation: '{}',
     creation_source: 'console',
     init_source: 'parent-data',
     ...ORDINARY,
-    restored_from: null,
-    restored_as: null,
-    restore_status: null,
-    backup_schedule: '[]',
-    backed_up_at: null,
-    last_reset_at: null,
+    ...UNINHERITED,
     expires_at: null,
     ttl_seconds: null,
-    state_changed_at: row.created_at,
-    updated_at: row.created_at,
+    state_changed_at: columns.created_at,
+    updated_at: columns.created_at,
     deleted_at: null,
     recoverable_until: null,
-    ...row,
+    ...columns,
   };
-}
-
-export function insertBranch(metadata: Metadata, columns: Parameters<typeof newBranchRow>[0]): BranchRow {
-  const row = newBranchRow(columns);
   metadata.insert('branches', row);
   return row;
 }

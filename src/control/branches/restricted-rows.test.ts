@@ -7,7 +7,7 @@ import type { Branch, Exposure } from '../../api/v2/branches.ts';
 import { Access } from '../access/access.ts';
 import { db } from '../metadata/query.ts';
 import { Settings } from '../metadata/settings.ts';
-import { newBranchRow } from './branch-row.ts';
+import { insertBranch } from './branch-row.ts';
 
 async function setUp(api: Api, isStrict = true) {
   const people = await team(api);
@@ -66,7 +66,7 @@ test('an operation that knows nothing of restriction cannot leave restricted row
     pg_version: 17,
     pg_build: null,
   };
-  metadata.insert('branches', newBranchRow({ id: 'new', name: 'new', project_id: project, created_at: 0, ...history }));
+  insertBranch(metadata, { id: 'new', name: 'new', project_id: project, created_at: 0, ...history });
   assert.equal(row('new').restricted, 1);
   assert.throws(() => metadata.run(db.updateTable('branches').set({ restricted: 0 })), /guarded columns/);
 });

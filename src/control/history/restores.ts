@@ -19,7 +19,7 @@ import { type BranchOwner, ownerOf } from '../access/access.ts';
 import { renewedExpiry } from '../branches/branch-expiry.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
 import type { PointInHistory } from '../branches/branch-points.ts';
-import { startingAt, timelineColumns } from '../branches/branch-row.ts';
+import { startingAt, timelineColumns, UNINHERITED } from '../branches/branch-row.ts';
 import { branchNamed } from '../branches/branches.ts';
 import type { CopyPoint } from '../branches/shard-cuts.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
@@ -214,17 +214,7 @@ function backupRow(context: ControlContext, branch: BranchRow, name: string | un
     ...branch,
     ...backupOwner(branch),
     name: name ?? backupName(context, branch),
-    is_default: 0,
-    protected: 0,
-    restricted_by: null,
-    copy_of: null,
-    restored_from: null,
-    restored_as: null,
-    restore_status: null,
-    backup_schedule: '[]',
-    backed_up_at: null,
-    annotation: '{}',
-    last_reset_at: null,
+    ...UNINHERITED,
     state_changed_at: at,
     created_at: at,
     updated_at: at,

@@ -6,7 +6,7 @@ import { DatabaseSync } from 'node:sqlite';
 import { test, type TestContext } from 'node:test';
 import { rawSql } from '../../../test/raw-sql.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
-import { newBranchRow } from '../branches/branch-row.ts';
+import { insertBranch } from '../branches/branch-row.ts';
 import { MIGRATIONS } from '../metadata/migrations.ts';
 import { earlierMerges } from './earlier-merges.ts';
 import { World } from '../../../test/harness/fake-world.ts';
@@ -36,9 +36,7 @@ function upgraded(context: TestContext, column: string, merges: string) {
   const metadata = Metadata.open(path);
   const create = (id: string, ancestor: string, lsn: number) => {
     const names = { id, name: id, timeline_id: id, project_id: 'shop', pg_version: 17, pg_build: null, created_at: 0 };
-    const row = newBranchRow({ ...names, ancestor_timeline_id: ancestor, ancestor_lsn: lsn as Lsn });
-    metadata.insert('branches', row);
-    return row;
+    return insertBranch(metadata, { ...names, ancestor_timeline_id: ancestor, ancestor_lsn: lsn as Lsn });
   };
   return { metadata, pair: { branch: create('main', 'template', 100), source: create('dev', 'main', 200) } };
 }

@@ -7,7 +7,7 @@ import { TEMPLATE_TENANT_ID } from '../../api/cluster/attachments.ts';
 import type { BranchPoint } from '../../api/control.ts';
 import { BUILD_ORIGINS } from '../../api/settings/pg-builds.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
-import { newBranchRow } from '../../control/branches/branch-row.ts';
+import { insertBranch } from '../../control/branches/branch-row.ts';
 import { newBranchId, newProjectId } from '../../control/core/ids.ts';
 import { ORDINARY, type Purpose } from '../../control/metadata/kinds/branch-kinds.ts';
 import type { BranchRow, ProjectRow } from '../../control/metadata/metadata.ts';
@@ -30,7 +30,7 @@ export function keepUnknownTimelines(context: ReconcileContext): void {
     if (timeline === undefined || timeline.tenantId === TEMPLATE_TENANT_ID) return undefined;
     if (owners.has(timeline.timelineId)) return owners.get(timeline.timelineId);
     const ancestor = keep(timeline.ancestor && timelines.get(timeline.ancestor.timelineId));
-    const row = insertBranch(context, timeline);
+    const row = insertRecovered(context, timeline);
     owners.set(timeline.timelineId, row);
     const what = ancestor === undefined ? 'a timeline' : `a child of ${describe(metadata, ancestor)}`;
     const doubt =
@@ -113,7 +113,7 @@ function buildOfTemplate({ metadata, pgBinDir }: ReconcileContext, timeline: Rec
   });
 }
 
-function insertBranch(context: ReconcileContext, timeline: RecoveredTimeline): BranchRow {
+function insertRecovered(context: ReconcileContext, timeline: RecoveredTimeline): BranchRow {
   const { metadata, nowMs } = context;
   const known = metadata.get(db.selectFrom('projects').selectAll().where('tenant_id', '=', timeline.tenantId));
   const project = known ?? insertProject(context, timeline);
@@ -123,7 +123,7 @@ function insertBranch(context: ReconcileContext, timeline: RecoveredTimeline): B
       .selectAll()
       .where('timeline_id', '=', timeline.ancestor?.timelineId ?? ''),
   );
-  const row = newBranchRow({
+  return insertBranch(metadata, {
     ...keptColumns(timeline),
     pg_build:
       buildOfTemplate(context, timeline) ??
@@ -136,8 +136,6 @@ function insertBranch(context: ReconcileContext, timeline: RecoveredTimeline): B
     created_at: nowMs,
     deleted_at: project.recoverable_until === null ? project.deleted_at : null,
   });
-  metadata.insert('branches', row);
-  return row;
 }
 
 function insertProject(context: ReconcileContext, timeline: RecoveredTimeline): ProjectRow {
