@@ -18,14 +18,14 @@ import { readTime } from '../../base/time-parser.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { formatLsn, parseLsn, withoutPageHeader } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
-import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
+import { hasMaskedTimeline, refreshAround } from '../metadata/managed-branches.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import type { BranchRow, RestoreRow } from '../metadata/metadata.ts';
 import { formatTimestampMs, formatTimestampUs } from '../core/timestamps.ts';
 import { isShard } from '../metadata/shard-layouts.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
+import type { CopiedPoint } from '../endpoints/isolation.ts';
 import { readableBackupsOf } from '../metadata/conditions.ts';
-import { refreshAround } from '../metadata/managed-branches.ts';
 import { followOfTimeline, uncopiedError } from '../metadata/follows.ts';
 
 /**
@@ -42,21 +42,7 @@ export interface PointOptions {
   readonly timestamp?: string | undefined;
 }
 
-export interface PointInHistory {
-  /**
-   * The branch whose own timeline contains the point. It is the requested branch or one of its ancestors, possibly a
-   * deleted one.
-   */
-  readonly branch: BranchRow;
-  /**
-   * The branch whose history was searched: the requested branch or, if it was restored since the requested time, the
-   * backup branch that has its earlier data.
-   */
-  readonly keeper: BranchRow;
-  /** The LSN of the point in history, which is always the end of a WAL record. */
-  readonly lsn: Lsn;
-  /** True if this point in history was the branch's head at the time of the lookup. */
-  readonly isHead: boolean;
+export interface PointInHistory extends CopiedPoint {
   /** The requested time, if the point was given as a time. */
   readonly timestampUs?: number;
 }

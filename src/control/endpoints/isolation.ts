@@ -15,14 +15,21 @@ import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { ownerOfTimeline } from '../metadata/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 
-/**
- * A point in history from which data is copied. `branch` is the branch whose timeline contains `lsn`. `keeper` is the
- * branch whose history was searched to find the point.
- */
+/** A point in history from which data is copied. */
 export interface CopiedPoint {
+  /**
+   * The branch whose own timeline contains the point. It is the requested branch or one of its ancestors, possibly a
+   * deleted one.
+   */
   readonly branch: BranchRow;
+  /**
+   * The branch whose history was searched: the requested branch or, if it was restored since the requested time, the
+   * backup branch that has its earlier data.
+   */
   readonly keeper: BranchRow;
+  /** The LSN of the point in history, which is always the end of a WAL record. */
   readonly lsn: Lsn;
+  /** True if this point in history was the branch's head at the time of the lookup. */
   readonly isHead: boolean;
 }
 
