@@ -24,7 +24,7 @@ import { renewCacheGroups, sharingAcross } from '../access/cache-sharing.ts';
 import { isProductionHome } from '../core/production.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
-import { ownerOfTimeline } from '../metadata/conditions.ts';
+import { maskedBranchesOf, ownerOfTimeline } from '../metadata/conditions.ts';
 import { labelOf } from '../metadata/branch-labels.ts';
 import type { BranchRow, FormerBranches } from '../metadata/metadata.ts';
 import { db, lit } from '../metadata/query.ts';
@@ -181,9 +181,7 @@ export class RestrictedRows {
   #restrictMasked(branch: BranchRow): void {
     const { metadata } = this.#context;
     if (!isStrict(metadata, branch.project_id)) return;
-    const masked = db.selectFrom('masked_branches').select('id').where('source_branch_id', '=', branch.id);
-    const open = db.selectFrom('branches').selectAll().where('restricted', '=', lit(0));
-    for (const row of metadata.all(open.where('init_source', '=', 'masked').where('id', 'in', masked))) {
+    for (const row of metadata.all(maskedBranchesOf(branch.id).where('restricted', '=', lit(0)))) {
       this.#receive({ source: branch, branch: row });
       this.#restrictMasked(this.#row(row.id));
     }

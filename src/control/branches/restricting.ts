@@ -10,6 +10,7 @@ import type { Catalog } from '../endpoints/catalog.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { db, lit } from '../metadata/query.ts';
 import type { BranchParts } from './branch-parts.ts';
+import { isRemoved, maskedBranchesOf } from '../metadata/conditions.ts';
 
 const NAMES_SHOWN = 20;
 
@@ -47,14 +48,7 @@ export async function restrictBranch(
   }
   const [holders, changed] = [withRows.filter(isListed), renewed.filter(isListed)];
   const sharing = sharingPasswords(metadata, branch);
-  const masked = metadata.all(
-    db
-      .selectFrom('branches')
-      .selectAll()
-      .where('id', 'in', db.selectFrom('masked_branches').select('id').where('source_branch_id', '=', branch.id))
-      .where('init_source', '=', 'masked')
-      .orderBy('created_at'),
-  );
+  const masked = metadata.all(maskedBranchesOf(branch.id).orderBy('created_at'));
   const rotate = `run "strata roles reset-password ROLE --branch ${branch.name}" for each role`;
   return {
     branches_with_rows: holders.map(({ id }) => id),
@@ -170,7 +164,7 @@ function relativesOf(metadata: Metadata, catalog: Catalog, branch: BranchRow) {
 }
 
 function isListed(row: BranchRow): boolean {
-  return row.kind === 'branch' && (row.deleted_at === null || row.recoverable_until !== null);
+  return row.kind === 'branch' && !isRemoved(row);
 }
 
 function about(branches: readonly BranchRow[], text: string): string[] {

@@ -123,6 +123,12 @@ export function childrenOf(branchId: string) {
   return children.where('kind', '=', lit('branch')).where(IS_VISIBLE).orderBy('created_at');
 }
 
+/** Selects the masked branches that are refreshed from this source, including deleted ones. */
+export function maskedBranchesOf(sourceId: string) {
+  const ids = db.selectFrom('masked_branches').select('id').where('source_branch_id', '=', sourceId);
+  return db.selectFrom('branches').selectAll().where('id', 'in', ids).where('init_source', '=', 'masked');
+}
+
 /** Selects the backup branches that hold the branch's data from before its restores and swaps. */
 export function backupsOf(branchId: string) {
   return db

@@ -10,12 +10,12 @@ import { db } from '../../control/metadata/query.ts';
 import { retainedShards } from '../../control/metadata/shard-layouts.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { allBranches, describe, type ReconcileContext, shortAncestorOf } from './context.ts';
+import { isRemoved } from '../../control/metadata/conditions.ts';
 
 export function replaceMissingTimelines(context: ReconcileContext): void {
   const { metadata, timelines, deletedIds } = context;
   const missing = allBranches(metadata)
-    .filter((row) => row.deleted_at === null || row.recoverable_until !== null || row.kind !== 'branch')
-    .filter((row) => !timelines.has(row.timeline_id))
+    .filter((row) => !isRemoved(row) && !timelines.has(row.timeline_id))
     .map((row) => ({ id: row.id, ancestor: shortAncestorOf(context, row) }));
   for (const { id, ancestor } of missing) {
     const row = metadata.byId('branches', id)!;
