@@ -10,7 +10,7 @@ import { toStrataError } from '../../../base/errors.ts';
 import { formatLsn, type Lsn } from '../../../postgres/lsn.ts';
 import type { MergedPair } from '../../branches/merge-records.ts';
 import { compareObjects } from '../../diff/branch-objects.ts';
-import { withComparedBranches, withComputes } from '../../diff/branch-rows.ts';
+import { withComparedBranches } from '../../diff/branch-rows.ts';
 import { collectRows, readRowDifference } from '../../diff/row-difference.ts';
 import type { PointOfBranch } from '../../history/past-branches.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
@@ -160,10 +160,8 @@ async function readResult(parts: MergeParts, asked: RehearsalAsked, source: Poin
     return {
       rows: await collectRows(compared, { ...COMPARED, shownRows: Math.max(shownRows, COMPARED_ROWS), signal }),
       made: await merger.compareObjects(before, after, { database: undefined, origin: 'either' }),
-      remaining: await parts.pastBranches.use(projectId, source, (past) =>
-        withComputes(parts, [past], ([id]) =>
-          merger.compareObjects(id!, after, { database: undefined, origin: undefined }),
-        ),
+      remaining: await parts.pastBranches.withCompute(projectId, source, (id) =>
+        merger.compareObjects(id, after, { database: undefined, origin: undefined }),
       ),
     };
   });
