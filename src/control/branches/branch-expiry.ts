@@ -42,13 +42,11 @@ export function renewedExpiry(metadata: Metadata, branch: BranchRow, nowMs: numb
  */
 export function assertMayExpire(metadata: Metadata, branch: BranchRow): BranchRow {
   const { name, expires_at: expiresAt } = branch;
-  const refuse = (why: string): never => {
-    throw new StrataError('conflict', why);
-  };
   const parent = parentOf(metadata, branch);
   if (parent !== undefined && parent.expires_at !== null && (expiresAt ?? Infinity) > parent.expires_at) {
     const until = `which expires at ${formatTimestampMs(parent.expires_at)}`;
-    refuse(`branch ${name} cannot outlive its parent ${parent.name}, ${until}: extend the parent's expiration first`);
+    const problem = `branch ${name} cannot outlive its parent ${parent.name}, ${until}`;
+    throw new StrataError('conflict', `${problem}: extend the parent's expiration first`);
   }
   if (expiresAt === null) return branch;
   requireAllowed(metadata, branch, 'expire');
@@ -61,7 +59,7 @@ export function assertMayExpire(metadata: Metadata, branch: BranchRow): BranchRo
   // A sandbox key must not learn the names of other branches.
   const isHidden = branch.owner_key_id !== null && child.owner_key_id !== branch.owner_key_id;
   const which = isHidden ? 'a child branch of another owner' : `its child branch ${child.name}`;
-  return refuse(`branch ${name} cannot have expires_at: ${which} would outlive it`);
+  throw new StrataError('conflict', `branch ${name} cannot have expires_at: ${which} would outlive it`);
 }
 
 export function parentOf(metadata: Metadata, { parent_id: parentId }: BranchRow): BranchRow | undefined {

@@ -50,21 +50,19 @@ export class SchemaBranches {
     temporary?: Pick<BranchRow, 'id' | 'kind' | 'holder'>,
   ): Promise<BranchChange> {
     refuseUnsupported(options, endpointOptions);
-    const { metadata, operations, now } = this.#parts.context;
+    const { context, branches, catalog, endpoints } = this.#parts;
+    const { metadata, operations, now } = context;
     const { parent_id: sourceId, parent_lsn: lsn, parent_timestamp: timestamp, name } = options;
-    this.#parts.branches.refuseNameInUse(project.id, name);
-    const source = this.#parts.branches.ready(
-      project.id,
-      sourceId ?? this.#parts.branches.defaultBranch(project.id).id,
-    );
-    await this.#parts.endpoints.catalogSync.look(source.id);
-    const point = await this.#parts.branches.points.find(source, { lsn, timestamp });
+    branches.refuseNameInUse(project.id, name);
+    const source = branches.ready(project.id, sourceId ?? branches.defaultBranch(project.id).id);
+    await endpoints.catalogSync.look(source.id);
+    const point = await branches.points.find(source, { lsn, timestamp });
     const id = temporary?.id ?? newBranchId();
     const at = now();
     const expiry = expiryAt(options.expires_at, at);
     const begun = metadata.transaction(() => {
-      this.#parts.branches.ready(project.id, source.id);
-      this.#parts.branches.refuseNameInUse(project.id, name);
+      branches.ready(project.id, source.id);
+      branches.refuseNameInUse(project.id, name);
       const branch = insertBranch(metadata, {
         id,
         project_id: project.id,
@@ -87,19 +85,15 @@ export class SchemaBranches {
       assertMayExpire(metadata, branch);
       assertWithinSandbox(metadata, branch);
       const originalId = this.#insertOriginal(branch, source, point);
-      if (areSeparate(metadata, branch, this.#parts.branches.get(project.id, source.id))) {
+      if (areSeparate(metadata, branch, branches.get(project.id, source.id))) {
         // Replace the credentials before they are copied, so that they never reach the new branch's history.
-        for (const each of [originalId, id]) this.#parts.catalog.isolate(each, 'all', () => false);
+        for (const each of [originalId, id]) catalog.isolate(each, 'all', () => false);
       }
-      const endpoints = endpointOptions.map((each) => this.#parts.endpoints.records.insert(project, id, each));
-      return { endpoints, operationId: operations.begin('schema_copy', { projectId: project.id, branchId: id }) };
+      const rows = endpointOptions.map((each) => endpoints.records.insert(project, id, each));
+      return { rows, operationId: operations.begin('schema_copy', { projectId: project.id, branchId: id }) };
     });
     await this.finish(begun.operationId, id, false);
-    return {
-      branch: this.#parts.branches.get(project.id, id),
-      endpoints: begun.endpoints,
-      operationIds: [begun.operationId],
-    };
+    return { branch: branches.get(project.id, id), endpoints: begun.rows, operationIds: [begun.operationId] };
   }
 
   /**
