@@ -19,13 +19,13 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { formatLsn, parseLsn, withoutPageHeader } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
 import { hasMaskedTimeline, refreshAround } from '../metadata/managed-branches.ts';
-import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
+import { db, lit } from '../metadata/query.ts';
 import type { BranchRow, RestoreRow } from '../metadata/metadata.ts';
 import { formatTimestampMs, formatTimestampUs } from '../core/timestamps.ts';
 import { isShard } from '../metadata/shard-layouts.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
 import type { CopiedPoint } from '../endpoints/isolation.ts';
-import { readableBackupsOf } from '../metadata/conditions.ts';
+import { ownerOfTimeline, readableBackupsOf } from '../metadata/conditions.ts';
 import { followOfTimeline, uncopiedError } from '../metadata/follows.ts';
 
 /**
@@ -46,10 +46,6 @@ export interface PointInHistory extends CopiedPoint {
   /** The requested time, if the point was given as a time. */
   readonly timestampUs?: number;
 }
-
-const otherOwnerOf = prepared((timelineId: Parameter<string>, branchId: Parameter<string>) =>
-  db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId).where('id', '<>', branchId),
-);
 
 export class BranchPoints {
   readonly #context: ControlContext;
@@ -381,7 +377,8 @@ export class BranchPoints {
 
   /** Returns the branch from whose timeline this branch was created, or undefined for a root branch. */
   #ancestorOf({ id, ancestor_timeline_id: timelineId }: BranchRow): BranchRow | undefined {
-    return this.#context.metadata.get(otherOwnerOf(timelineId, id));
+    const owner = this.#context.metadata.get(ownerOfTimeline(timelineId));
+    return owner?.id === id ? undefined : owner;
   }
 
   /** Returns the start of the project's history, in microseconds since 1970. */

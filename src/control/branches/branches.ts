@@ -38,7 +38,7 @@ import {
   visibleBranch,
 } from '../metadata/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
-import { forgetRestores } from '../access/restore-chains.ts';
+import { forgetRestores, restoredIdOf } from '../access/restore-chains.ts';
 import { homeOf, isShard, retainedShards, updateShardsOf } from '../metadata/shard-layouts.ts';
 import { RestrictedRows } from './restricted-rows.ts';
 import { ShardCopies } from './shard-copies.ts';
@@ -562,13 +562,7 @@ export class Branches {
   #parentFor(asked: BranchRow, owner: BranchRow): BranchRow {
     const { metadata } = this.#context;
     for (let parent: BranchRow | undefined = owner; parent !== undefined && parent.id !== asked.id;) {
-      const restored: BranchRow | undefined = metadata.get(
-        db
-          .selectFrom('restores')
-          .innerJoin('branches', 'branches.id', 'branch_id')
-          .selectAll('branches')
-          .where('backup_id', '=', parent.id),
-      );
+      const restored: BranchRow | undefined = metadata.byId('branches', restoredIdOf(metadata, parent.id) ?? null);
       if (restored === undefined) return parent.deleted_at === null ? parent : asked;
       parent = restored;
     }

@@ -18,6 +18,7 @@ import type { MaskedBranches, RefreshOptions } from './masked-branches.ts';
 import { correctedRules, ruleVersions } from './rule-versions.ts';
 import { hasUnknownKind } from '../metadata/kinds/branch-kinds.ts';
 import { isRemoved } from '../metadata/conditions.ts';
+import { restoredIdOf } from '../access/restore-chains.ts';
 
 interface PurgeSteps extends Pick<RefreshOptions, 'onProgress'> {
   /** Called for each branch and snapshot, in the transaction that destroys it. */
@@ -158,7 +159,7 @@ function pointOf({ timeline_id: timelineId, lsn = 0 }: { timeline_id: string; ls
 function shapeOf(metadata: Metadata, branch: BranchRow): PurgedBranch {
   const { id, name, holder: snapshotId, owner_name: owner } = branch;
   if (snapshotId !== null) return { id: snapshotId, name, kind: 'snapshot' };
-  const isBackup = metadata.has(db.selectFrom('restores').select('branch_id').where('backup_id', '=', id));
+  const isBackup = restoredIdOf(metadata, id) !== undefined;
   const kind = branch.deleted_at !== null ? 'deleted_branch' : isBackup ? 'backup' : 'branch';
   return { id, name, kind, ...(owner !== null && { owner }) };
 }
