@@ -13,22 +13,13 @@ export function hasMaskedTimeline({ init_source: source }: BranchRow): boolean {
  * If the point lies within the WAL that a refresh of a masked branch wrote, returns the LSN at which that refresh
  * began. Otherwise the point is a consistent state, and the result is undefined.
  */
-export function refreshAround(metadata: Metadata, { timelineId, lsn }: BranchPoint): Lsn | undefined {
-  return metadata.get(
-    refreshesOf(timelineId)
-      .where('from_lsn', '<', lsn)
-      .where((eb) => eb('to_lsn', 'is', null).or('to_lsn', '>', lsn)),
-  )?.from_lsn;
+export function refreshAround(metadata: Metadata, point: BranchPoint): Lsn | undefined {
+  return metadata.get(refreshesSpanning(point, '>'))?.from_lsn;
 }
 
 /** Returns the refresh of a masked branch that has written the WAL record which ends at the point, if any. */
-export function refreshWith(metadata: Metadata, { timelineId, lsn }: BranchPoint) {
-  return metadata.get(
-    refreshesOf(timelineId)
-      .select('to_lsn')
-      .where('from_lsn', '<', lsn)
-      .where((eb) => eb('to_lsn', 'is', null).or('to_lsn', '>=', lsn)),
-  );
+export function refreshWith(metadata: Metadata, point: BranchPoint) {
+  return metadata.get(refreshesSpanning(point, '>=').select('to_lsn'));
 }
 
 /**
@@ -42,6 +33,12 @@ export function unfinishedRefresh(metadata: Metadata, timelineId: string): Lsn |
 export function isUnsettled(metadata: Metadata, branch: BranchRow): boolean {
   if (branch.init_source !== 'masked' || unfinishedRefresh(metadata, branch.timeline_id) === undefined) return false;
   return metadata.byId('masked_branches', branch.id)?.operation_id === null;
+}
+
+function refreshesSpanning({ timelineId, lsn }: BranchPoint, endComparison: '>' | '>=') {
+  return refreshesOf(timelineId)
+    .where('from_lsn', '<', lsn)
+    .where((eb) => eb('to_lsn', 'is', null).or('to_lsn', endComparison, lsn));
 }
 
 function refreshesOf(timelineId: string) {
