@@ -16,6 +16,7 @@ import { Settings } from '../../control/metadata/settings.ts';
 import { isInLayout, isShard } from '../../control/metadata/shard-layouts.ts';
 import { templateTimelineId } from '../../orchestration/storage/template.ts';
 import { allBranches, describe, type ReconcileContext, type RecoveredTimeline } from './context.ts';
+import { ownerOfTimeline } from '../../control/metadata/conditions.ts';
 
 /** The temporary branches whose timeline a job gives to a user's branch. */
 const SWITCHED_TO: readonly (string | null)[] = ['upgrade', 'fast_forward', 'schema_reset'] satisfies Purpose[];
@@ -117,12 +118,7 @@ function insertRecovered(context: ReconcileContext, timeline: RecoveredTimeline)
   const { metadata, nowMs } = context;
   const known = metadata.get(db.selectFrom('projects').selectAll().where('tenant_id', '=', timeline.tenantId));
   const project = known ?? insertProject(context, timeline);
-  const ancestor = metadata.get(
-    db
-      .selectFrom('branches')
-      .selectAll()
-      .where('timeline_id', '=', timeline.ancestor?.timelineId ?? ''),
-  );
+  const ancestor = metadata.get(ownerOfTimeline(timeline.ancestor?.timelineId ?? ''));
   return insertBranch(metadata, {
     ...keptColumns(timeline),
     pg_build:
