@@ -31,8 +31,7 @@ export async function replaceTimeline(parts: BranchParts, follow: FollowRow, emp
   const start = ancestor && { ancestor_timeline_id: ancestor.timelineId, ancestor_lsn: ancestor.lsn };
   let other = scope.insert(branch, { pg_version: pgVersion, pg_build: pgBuild, ...start });
   if (ancestor !== undefined) {
-    const { tenant_id: tenantId } = metadata.byId('projects', branch.project_id)!;
-    await storage.createTimeline({ tenantId, timelineId: other.timeline_id, pgVersion, ancestor });
+    await parts.branches.shardCopies.createTimelines(other);
     other = { ...other, state: 'ready' };
   }
   await parts.endpoints.catalogSync.restoreStopped(
