@@ -5,6 +5,7 @@ import type { ExportTool } from './cli/data/export.ts';
 import type { WalTools, WalVerification } from './cli/admin/wal.ts';
 import type { CliContext } from './cli/client/context.ts';
 import { isLocal } from './cli/client/platform.ts';
+import { catchSignals } from './cli/client/progress.ts';
 import { runCli } from './cli/program.ts';
 import { runPlatform } from './platform/main.ts';
 import { WalError } from './postgres/wal/error.ts';
@@ -96,11 +97,8 @@ async function dump(...[place, filter, onRecords]: Parameters<WalTools['dump']>)
 /** `strata export`. Ctrl-C aborts the export and removes its partial output. */
 async function exportDirectory(...[request]: Parameters<ExportTool>): ReturnType<ExportTool> {
   const { platform, ...rest } = request;
-  const interrupted = new AbortController();
-  const onSignal = (): void =>
-    interrupted.abort(new StrataError('unavailable', 'the export was interrupted, and its partial output was removed'));
-  process.once('SIGINT', onSignal);
-  process.once('SIGTERM', onSignal);
+  const message = 'the export was interrupted, and its partial output was removed';
+  using interrupted = catchSignals(['SIGINT', 'SIGTERM'], () => new StrataError('unavailable', message));
   const { exportBranch } = await import('./orchestration/admin/branch-export.ts');
   const { localSource, remoteSource } = await import('./orchestration/admin/export-sources.ts');
   await using source = isLocal(platform)

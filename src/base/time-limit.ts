@@ -92,6 +92,16 @@ export async function within<T>(timeoutMs: number, work: Promise<T>, step = 'the
   }
 }
 
+/** Waits for `work`, but rejects as soon as `signal` aborts. Does not cancel `work`. */
+export function unlessAborted<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
+  signal.throwIfAborted();
+  return new Promise((resolve, reject) => {
+    const onAbort = () => reject(signal.reason as Error);
+    signal.addEventListener('abort', onAbort, { once: true });
+    work.then(resolve, reject).finally(() => signal.removeEventListener('abort', onAbort));
+  });
+}
+
 function startChecks(limit: TimeLimit, onExpired: (error: StrataError) => void): NodeJS.Timeout {
   const { step, limitMs, outcome, isProgressing } = limit;
   const checkCount = Math.max(CHECKS_MIN, isProgressing === undefined ? 0 : Math.ceil(limitMs / PROGRESS_CHECK_MS));

@@ -13,6 +13,7 @@ import { isAnyAddress, isLoopback, LOOPBACK } from '../../base/net/addresses.ts'
 import { notifyReady } from '../../base/process/systemd.ts';
 import { Identity } from '../../base/trust/identity.ts';
 import { keepFresh } from '../../base/trust/renewal.ts';
+import { unlessAborted } from '../../base/time-limit.ts';
 import { extensionBuilds } from '../../compute/packages/catalog.ts';
 import { availablePgVersions, defaultPgVersion } from '../../compute/process/installation.ts';
 import type { ControlConfig } from '../../control/core/context.ts';
@@ -56,7 +57,7 @@ import { hostMethod } from './control-hosts.ts';
 import { keepLeading, standBy } from './control-leadership.ts';
 import { ControlPods } from './control-pods.ts';
 import { connectStorage, type ControlParts } from './control-storage.ts';
-import { assertCanListen, claimRoleDirectory, type RoleContext, type RunningRole, unlessAborted } from './role.ts';
+import { assertCanListen, claimRoleDirectory, type RoleContext, type RunningRole } from './role.ts';
 
 export async function startControl(options: ControlRunOptions, context: RoleContext): Promise<RunningRole> {
   const { cleanup, progress } = context;

@@ -5,6 +5,7 @@ import { logDirectory, type LogSource } from '../../base/disk/log-directory.ts';
 import { StrataError } from '../../base/errors.ts';
 import { type Metric, readCounted } from '../../base/metrics.ts';
 import { isAnyAddress } from '../../base/net/addresses.ts';
+import { unlessAborted } from '../../base/time-limit.ts';
 import { podIdentity } from '../kubernetes/pod-identity.ts';
 import { ControlLink, type NodeServices } from '../link/control-link.ts';
 import { decodeJoinToken, type JoinToken } from '../link/join-token.ts';
@@ -12,7 +13,7 @@ import { type MemberFile, readNodeFile } from '../link/node-file.ts';
 import type { Probe } from '../link/prober.ts';
 import { formatAddress, secondAddress, type Welcome } from '../link/protocol.ts';
 import { startProbes } from './node-probes.ts';
-import { assertCanListen, claimRoleDirectory, type RoleContext, type RoleDirectory, unlessAborted } from './role.ts';
+import { assertCanListen, claimRoleDirectory, type RoleContext, type RoleDirectory } from './role.ts';
 
 export interface Node extends RoleDirectory {
   readonly link: ControlLink;

@@ -4,12 +4,13 @@
  */
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import { allow } from '../../base/net/rpc.ts';
+import { unlessAborted } from '../../base/time-limit.ts';
 import { ADMIN_ROLE } from '../../compute/process/settings.ts';
 import { startClusterProxy } from '../../proxy/remote/start.ts';
 import { secondAddress } from '../link/protocol.ts';
 import { drainTraffic } from './drain.ts';
 import { openNode } from './node.ts';
-import { type RoleContext, type RunningRole, unlessAborted } from './role.ts';
+import type { RoleContext, RunningRole } from './role.ts';
 
 export async function startProxyRole(options: NodeRunOptions, context: RoleContext): Promise<RunningRole> {
   const { listenHost: host, port, drainSeconds = 0 } = options;

@@ -87,12 +87,3 @@ export async function assertCanListen(address: ServiceAddress, options = '--host
   }
   await new Promise((resolve) => server.close(resolve));
 }
-
-/** Waits for `work`, but rejects as soon as `signal` aborts. Does not cancel `work`. */
-export function unlessAborted<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
-  signal.throwIfAborted();
-  return new Promise((resolve, reject) => {
-    signal.addEventListener('abort', () => reject(signal.reason as Error), { once: true });
-    work.then(resolve, reject);
-  });
-}

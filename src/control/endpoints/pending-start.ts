@@ -1,5 +1,6 @@
 /** The start of a compute, shared by all clients that wait for it. */
 import type { RunningCompute } from '../../api/wake.ts';
+import { unlessAborted } from '../../base/time-limit.ts';
 
 export class PendingStart {
   readonly operationId: string;
@@ -26,20 +27,9 @@ export class PendingStart {
   async wait(signal: AbortSignal | undefined): Promise<RunningCompute> {
     this.#waiterCount++;
     try {
-      return await (signal === undefined ? this.#done : abortable(this.#done, signal));
+      return await (signal === undefined ? this.#done : unlessAborted(this.#done, signal));
     } finally {
       this.#waiterCount--;
     }
   }
-}
-
-/** Waits for the compute start, but rejects when the signal aborts. The start itself continues. */
-function abortable<T>(work: Promise<T>, signal: AbortSignal): Promise<T> {
-  if (signal.aborted) return Promise.reject(signal.reason as Error);
-  return new Promise((resolve, reject) => {
-    const onAbort = () => reject(signal.reason as Error);
-    signal.addEventListener('abort', onAbort, { once: true });
-    const settled = () => signal.removeEventListener('abort', onAbort);
-    work.then(resolve, reject).finally(settled);
-  });
 }
