@@ -7,7 +7,7 @@ import type { ApiScope } from '../routes/serve.ts';
  * Registers the routes that manage a cluster's nodes. On a single machine, `nodes` is undefined and the routes respond
  * with an error.
  */
-export function registerNodes({ serve, control: { projects } }: ApiScope, nodes: NodeAdmin | undefined): void {
+export function registerNodes({ serve }: ApiScope, nodes: NodeAdmin | undefined): void {
   const cluster = (): NodeAdmin => {
     if (nodes !== undefined) return nodes;
     throw new StrataError(
@@ -24,8 +24,7 @@ export function registerNodes({ serve, control: { projects } }: ApiScope, nodes:
     await cluster().remove(params.node);
     return cluster().list();
   });
-  serve('POST /projects/:project/move', async ({ params, body: { pageserver } }) => {
-    const project = projects.get(params.project);
+  serve('POST /projects/:project/move', async ({ project, body: { pageserver } }) => {
     await cluster().moveProject(project.tenant_id, pageserver);
     return { project_id: project.id, pageserver };
   });

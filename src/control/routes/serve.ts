@@ -13,21 +13,25 @@ import {
   ROUTES,
 } from '../../api/v2/routes.ts';
 import type { Control } from '../control.ts';
+import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import { type Answers, answersOf } from './answers.ts';
 import { fieldsOf, rejectUnsupportedFields } from './request-fields.ts';
 
-type Request<Name extends RouteName> = FastifyRequest & {
+/** The objects in a route's path. Reading one looks it up, and throws `not-found` if it does not exist. */
+type PathRows = { readonly project: ProjectRow; readonly branch: BranchRow };
+
+export type ApiRequest<Name extends RouteName> = FastifyRequest & {
   readonly params: ParamsOf<Name>;
   readonly query: QueryOf<Name>;
   /** The request body. If the route's schema allows null, the body may also be missing. */
   readonly body: null extends BodyOf<Name> ? BodyOf<Name> | undefined : BodyOf<Name>;
-};
+} & Pick<PathRows, keyof ParamsOf<Name> & keyof PathRows>;
 
 /** A route handler returns the route's JSON response, or the Fastify reply if it has already sent something else. */
 type Result<Name extends RouteName> = ResponseOf<Name> | FastifyReply;
 
 type Handler<Name extends RouteName> = (
-  request: Request<Name>,
+  request: ApiRequest<Name>,
   reply: FastifyReply,
 ) => Result<Name> | Promise<Result<Name>>;
 
@@ -40,6 +44,17 @@ export interface ApiScope {
 }
 
 export function apiOf(server: FastifyInstance, control: Control): ApiScope {
+  const paramsOf = (request: FastifyRequest) => request.params as Record<keyof PathRows, string>;
+  server.decorateRequest('project', {
+    getter() {
+      return control.projects.get(paramsOf(this).project);
+    },
+  });
+  server.decorateRequest('branch', {
+    getter() {
+      return control.branches.get(paramsOf(this).project, paramsOf(this).branch);
+    },
+  });
   return { server, control, show: answersOf(control), serve: (name, handler) => serve(server, name, handler) };
 }
 
@@ -57,7 +72,7 @@ function serve<Name extends RouteName>(server: FastifyInstance, name: Name, hand
       if (checksSpelling) rejectUnsupportedFields(request.body, fieldsOf(body!));
       // Use the access from before the handler, because a long request gets a new one periodically.
       const { access } = request;
-      const result = handler(request as Request<Name>, reply.code(status));
+      const result = handler(request as ApiRequest<Name>, reply.code(status));
       if (!(result instanceof Promise)) return result;
       return result.finally(() => {
         if (!reply.sent) access.requireAgain();

@@ -5,7 +5,7 @@ import { requestEntry } from '../../audit/request-audit.ts';
 import type { RowRequest } from '../../branches/restricted-rows.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 
-export function registerRestriction({ server, serve, control: { projects, branches, context } }: ApiScope): void {
+export function registerRestriction({ server, serve, control: { branches, context } }: ApiScope): void {
   const running = new WeakMap<FastifyRequest, RowRequest>();
   server.addHook('preHandler', (request, _reply, done) => {
     const state: RowRequest = {
@@ -29,7 +29,5 @@ export function registerRestriction({ server, serve, control: { projects, branch
     void Promise.all(state.stops).then(respond, fail);
   });
 
-  serve('GET /projects/:project/exposure', ({ params }) => ({
-    exposed: exposureOf(context.metadata, projects.get(params.project).id),
-  }));
+  serve('GET /projects/:project/exposure', ({ project }) => ({ exposed: exposureOf(context.metadata, project.id) }));
 }

@@ -21,13 +21,12 @@ import { planBuildChange } from '../../upgrade/build-differences.ts';
 const BRANCHES_LIMIT = { default: 10_000, max: 10_000 };
 
 export function registerBranches({ serve, show, control }: ApiScope): void {
-  const { projects, branches, context } = control;
+  const { branches, context } = control;
 
   serve('POST /projects/:project/branches', async (request) => {
     rejectUnsupportedFields(request.body, branchCreateFields);
-    const project = projects.get(request.params.project);
     const { branch, endpoints = [], annotation_value: annotation = {} } = request.body ?? {};
-    const { access } = request;
+    const { project, access } = request;
     const isSchemaOnly = branch?.init_source === 'schema-only';
     const creator = isSchemaOnly ? control.schemaBranches : branches;
     const parentId = branch?.parent_id ?? defaultBranchId(control, access, project.id);
@@ -83,16 +82,15 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
     };
   });
 
-  serve('GET /projects/:project/branches', ({ params, query, access }) => {
+  serve('GET /projects/:project/branches', ({ project: { id }, query, access }) => {
     const { sort_by = 'updated_at', sort_order = 'desc' } = query;
-    const { id } = projects.get(params.project);
     const page = branches.list(id, { ...query, sort_by, sort_order }, pageOf(query, BRANCHES_LIMIT), access.principal);
     // For a sandbox key, report the branch that the sandbox is based on as the default branch. Clients then use that
     // branch whenever the user names none.
     const { sandbox_branch_id: baseId } = access.key;
     const asSeen = (row: BranchRow) => (baseId === null ? row : { ...row, is_default: row.id === baseId ? 1 : 0 });
     // Reading the layouts of the whole project would slow down the lookup of one branch.
-    const layouts = page.items.length > 10 ? lastLayouts(context.metadata, params.project) : undefined;
+    const layouts = page.items.length > 10 ? lastLayouts(context.metadata, id) : undefined;
     const listed = page.items.map((row) => shapes.branch(context.metadata, asSeen(row), layouts));
     return {
       branches: markDeletedHolders(context.metadata, listed),
@@ -102,25 +100,18 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
       ),
       // Omit the pagination cursor `next` on the last page, because clients keep requesting pages as long as it is
       // present.
-      pagination: {
-        ...(page.cursor === undefined ? {} : { next: page.cursor }),
-        sort_by,
-        sort_order: sort_order.toUpperCase(),
-      },
+      pagination: { next: page.cursor, sort_by, sort_order: sort_order.toUpperCase() },
     };
   });
 
-  serve('GET /projects/:project/branches/count', ({ params, query, access }) => ({
-    count: branches.count(projects.get(params.project).id, query.search, access.principal),
+  serve('GET /projects/:project/branches/count', ({ project, query, access }) => ({
+    count: branches.count(project.id, query.search, access.principal),
   }));
 
-  serve('GET /projects/:project/branches/:branch', async ({ params }) => {
-    const row = branches.get(params.project, params.branch);
-    return {
-      branch: { ...show.branch(row), ...(await logicalSize(control, row)) },
-      annotation: shapes.annotation(row),
-    };
-  });
+  serve('GET /projects/:project/branches/:branch', async ({ branch }) => ({
+    branch: { ...show.branch(branch), logical_size: await logicalSize(control, branch) },
+    annotation: shapes.annotation(branch),
+  }));
 
   // An extension to Neon's API: converts between a time and an LSN, and reports which branch's history contains the
   // point. Defaults to the head.
@@ -133,15 +124,12 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
   });
 
   // An extension to Neon's API: lists the changed pages of each relation.
-  serve('GET /projects/:project/branches/:branch/changes', (request) => {
-    const { project, branch } = request.params;
-    const { compare_to: otherId } = request.query;
-    if (otherId !== undefined) request.access.requireOnBranch('schema.read', project, otherId);
-    return branchChanges(context, branches, project, branch, request.query);
+  serve('GET /projects/:project/branches/:branch/changes', ({ params, query, access }) => {
+    if (query.compare_to !== undefined) access.requireOnBranch('schema.read', params.project, query.compare_to);
+    return branchChanges(context, branches, params.project, params.branch, query);
   });
 
-  serve('PATCH /projects/:project/branches/:branch', async ({ params, body, access }) => {
-    const row = branches.get(params.project, params.branch);
+  serve('PATCH /projects/:project/branches/:branch', async ({ params, branch: row, body, access }) => {
     const { protected: isProtected = row.protected === 1, expires_at: expiresAt } = body.branch;
     if (isProtected !== (row.protected === 1)) access.requireOnBranch('branch.protect', params.project, row.id);
     const { restricted: isRestricted = row.restricted === 1 } = body.branch;
@@ -166,10 +154,9 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
  * Returns the branch's logical size, or undefined if storage fails. A storage outage must not prevent reading the
  * branch.
  */
-async function logicalSize(control: Control, branch: BranchRow): Promise<{ logical_size: number } | undefined> {
+async function logicalSize(control: Control, branch: BranchRow): Promise<number | undefined> {
   try {
-    const { logicalSizeBytes: size } = await control.context.storage.status(branch.timeline_id);
-    return size === undefined ? undefined : { logical_size: size };
+    return (await control.context.storage.status(branch.timeline_id)).logicalSizeBytes;
   } catch (error) {
     control.context.log.debug({ err: error, branchId: branch.id }, 'could not read the size of a branch');
     return undefined;

@@ -4,6 +4,7 @@
  */
 import type { DatabaseChange, RoleChange } from '../catalog-changes.ts';
 import type { Control } from '../../control.ts';
+import type { BranchRow } from '../../metadata/metadata.ts';
 import { remoteHostOf } from '../../routes/answers.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
@@ -15,16 +16,16 @@ export function registerRoles({ serve, show, control }: ApiScope): void {
     operations: show.operations(operationIds),
   });
 
-  serve('GET /projects/:project/branches/:branch/roles', async ({ params }) => ({
-    roles: catalog.roles(await branchId(control, params)).map((row) => shapes.role(row)),
+  serve('GET /projects/:project/branches/:branch/roles', async ({ branch }) => ({
+    roles: catalog.roles(await refreshedId(control, branch)).map((row) => shapes.role(row)),
   }));
 
   serve('POST /projects/:project/branches/:branch/roles', async ({ params, body }) =>
     changed(await catalogChanges.createRole(params.project, params.branch, body.role)),
   );
 
-  serve('GET /projects/:project/branches/:branch/roles/:role', async ({ params }) => ({
-    role: shapes.role(catalog.role(await branchId(control, params), params.role)),
+  serve('GET /projects/:project/branches/:branch/roles/:role', async ({ params, branch }) => ({
+    role: shapes.role(catalog.role(await refreshedId(control, branch), params.role)),
   }));
 
   serve('DELETE /projects/:project/branches/:branch/roles/:role', async ({ params }, reply) => {
@@ -32,8 +33,8 @@ export function registerRoles({ serve, show, control }: ApiScope): void {
     return deleted === undefined ? reply.code(204).send() : changed(deleted);
   });
 
-  serve('GET /projects/:project/branches/:branch/roles/:role/reveal_password', async ({ params }) => ({
-    password: control.knownPassword(await branchId(control, params), params.role),
+  serve('GET /projects/:project/branches/:branch/roles/:role/reveal_password', async ({ params, branch }) => ({
+    password: control.knownPassword(await refreshedId(control, branch), params.role),
   }));
 
   // An extension to Neon's API: with `database_name`, the response includes the connection string. For a project that
@@ -65,16 +66,16 @@ export function registerDatabases({ serve, show, control }: ApiScope): void {
     operations: show.operations(operationIds),
   });
 
-  serve('GET /projects/:project/branches/:branch/databases', async ({ params }) => ({
-    databases: catalog.databases(await branchId(control, params)).map(shapes.database),
+  serve('GET /projects/:project/branches/:branch/databases', async ({ branch }) => ({
+    databases: catalog.databases(await refreshedId(control, branch)).map(shapes.database),
   }));
 
   serve('POST /projects/:project/branches/:branch/databases', async ({ params, body }) =>
     changed(await catalogChanges.createDatabase(params.project, params.branch, body.database)),
   );
 
-  serve('GET /projects/:project/branches/:branch/databases/:database', async ({ params }) => ({
-    database: shapes.database(catalog.database(await branchId(control, params), params.database)),
+  serve('GET /projects/:project/branches/:branch/databases/:database', async ({ params, branch }) => ({
+    database: shapes.database(catalog.database(await refreshedId(control, branch), params.database)),
   }));
 
   serve('PATCH /projects/:project/branches/:branch/databases/:database', async ({ params, body }) => {
@@ -93,8 +94,7 @@ export function registerDatabases({ serve, show, control }: ApiScope): void {
 }
 
 /** Refreshes the control plane's copy of the branch's Postgres roles and databases, and returns the branch's ID. */
-async function branchId(control: Control, params: Readonly<Record<'project' | 'branch', string>>): Promise<string> {
-  const branch = control.branches.get(params.project, params.branch);
+async function refreshedId(control: Control, branch: BranchRow): Promise<string> {
   await control.endpoints.catalogSync.refreshOrWake(branch);
   return branch.id;
 }

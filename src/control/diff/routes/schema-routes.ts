@@ -12,9 +12,8 @@ export function registerSchemas({ serve, control }: ApiScope): void {
     return { sql: await readSchema(control, params.project, wanted) };
   });
 
-  serve('GET /projects/:project/branches/:branch/compare_schema', async ({ params, query, access }) => {
+  serve('GET /projects/:project/branches/:branch/compare_schema', async ({ params, branch, query, access }) => {
     const { db_name: database, lsn, timestamp } = query;
-    const branch = control.branches.get(params.project, params.branch);
     const baseId = query.base_branch_id ?? branch.parent_id;
     if (baseId !== null) access.requireOnBranch('schema.read', params.project, baseId);
     const at = { lsn: query.base_lsn, timestamp: query.base_timestamp };

@@ -16,35 +16,29 @@ import { branchesWithLayouts, homeOf, retainedShards, shardNameOf } from '../../
 const SETTINGS_TIMEOUT_MS = 2_000;
 
 export function registerEndpoints({ serve, show, control }: ApiScope): void {
-  const { projects, branches, endpoints, context } = control;
+  const { branches, endpoints, context } = control;
   const changed = (change: { endpoint: EndpointRow; operationIds: readonly string[] }) => ({
     endpoint: shapes.endpoint(change.endpoint, context.config, { sizeRefusal: endpoints.lifecycle.sizes?.refusal }),
     operations: show.operations(change.operationIds),
   });
 
-  serve('GET /projects/:project/branches/:branch/endpoints', async ({ params }) => {
-    const row = branches.get(params.project, params.branch);
-    return { endpoints: await withLag(control, control.endpoints.records.ofBranch(row.id)) };
-  });
+  serve('GET /projects/:project/branches/:branch/endpoints', async ({ branch }) => ({
+    endpoints: await withLag(control, endpoints.records.ofBranch(branch.id)),
+  }));
 
-  serve('GET /projects/:project/endpoints', async ({ params, query, access }) => {
-    const rows = endpoints.records.listed(projects.get(params.project).id, query.lookup);
-    return {
-      endpoints: await withLag(
-        control,
-        rows.filter((row) => access.sees(row.branch_id)),
-      ),
-    };
+  serve('GET /projects/:project/endpoints', async ({ project, query, access }) => {
+    const rows = endpoints.records.listed(project.id, query.lookup).filter((row) => access.sees(row.branch_id));
+    return { endpoints: await withLag(control, rows) };
   });
 
   serve('POST /projects/:project/endpoints', async (request) => {
     rejectUnsupportedFields(request.body, endpointCreateFields);
-    const project = projects.get(request.params.project);
-    request.access.requireOnBranch('branch.manage', project.id, request.body.endpoint.branch_id);
-    const postgres = branches.get(project.id, request.body.endpoint.branch_id);
-    const endpoint = await withPgSettings(context, postgres, request.body.endpoint);
+    const { project, body, access } = request;
+    access.requireOnBranch('branch.manage', project.id, body.endpoint.branch_id);
+    const postgres = branches.get(project.id, body.endpoint.branch_id);
+    const endpoint = await withPgSettings(context, postgres, body.endpoint);
     const branch = branches.ready(project.id, endpoint.branch_id);
-    if (request.access.key.sandbox_branch_id !== null) assertWithinSandbox(context.metadata, branch);
+    if (access.key.sandbox_branch_id !== null) assertWithinSandbox(context.metadata, branch);
     assertSizeAllowed(context.metadata, branch, sizeLimits(endpoint)?.autoscaling_limit_max_cu);
     const made = endpoints.records.create(project, branch, endpoint);
     await control.shards.matchEndpoints(branch);
@@ -86,8 +80,7 @@ export function registerEndpoints({ serve, show, control }: ApiScope): void {
     });
   });
 
-  serve('DELETE /projects/:project/endpoints/:endpoint', async ({ params }, reply) => {
-    const project = projects.get(params.project);
+  serve('DELETE /projects/:project/endpoints/:endpoint', async ({ params, project }, reply) => {
     const endpoint = endpoints.records.find(params.endpoint);
     // Like Neon, respond with 204 if the endpoint does not exist.
     if (endpoint?.project_id !== project.id) return reply.code(204).send();

@@ -7,7 +7,7 @@ import type { ApiScope } from '../../routes/serve.ts';
 import { restoreBranch } from '../restores.ts';
 
 export function registerRestores({ serve, show, control }: ApiScope): void {
-  const { projects, branches, deletedBranches, endpoints, context } = control;
+  const { branches, deletedBranches, endpoints, context } = control;
   serve('POST /projects/:project/branches/:branch/reset_schema', async ({ params, body, access }) => {
     rejectUnsupportedFields(body, schemaResetFields);
     const branch = branches.ready(params.project, params.branch);
@@ -21,8 +21,8 @@ export function registerRestores({ serve, show, control }: ApiScope): void {
   serve('POST /projects/:project/branches/:branch/restore', async (request) => {
     const { project, branch } = request.params;
     request.access.requireOnBranch('branch.copy', project, request.body.source_branch_id);
-    if (request.body.open === true) branches.restrictedRows.keepOpen(request.access, branches.get(project, branch));
-    const restored = await restoreBranch(control, projects.get(project).id, branch, request.body);
+    if (request.body.open === true) branches.restrictedRows.keepOpen(request.access, request.branch);
+    const restored = await restoreBranch(control, request.project.id, branch, request.body);
     return {
       branch: {
         ...show.branch(restored.branch),
@@ -37,15 +37,14 @@ export function registerRestores({ serve, show, control }: ApiScope): void {
     };
   });
 
-  serve('DELETE /projects/:project/branches/:branch', async ({ params, query, access }, reply) => {
-    projects.get(params.project);
+  serve('DELETE /projects/:project/branches/:branch', async ({ params, project, query, access }, reply) => {
     try {
       const { branch, operationIds } =
         query.hard_delete === 'true'
-          ? deletedBranches.remove(params.project, params.branch, access)
-          : { branch: deletedBranches.delete(params.project, params.branch, access), operationIds: [] };
+          ? deletedBranches.remove(project.id, params.branch, access)
+          : { branch: deletedBranches.delete(project.id, params.branch, access), operationIds: [] };
       const shown = show.change({ branch, operationIds });
-      const left = branch.follow_method === null ? [] : await control.follows.reconciler.settle(params.project);
+      const left = branch.follow_method === null ? [] : await control.follows.reconciler.settle(project.id);
       return { ...shown, ...(left.length > 0 && { left_in_source: left }) };
     } catch (error) {
       // Like Neon, respond with 204 if the branch does not exist.
@@ -54,8 +53,8 @@ export function registerRestores({ serve, show, control }: ApiScope): void {
     }
   });
 
-  serve('POST /projects/:project/branches/:branch/recover', ({ params }) => {
-    deletedBranches.recover(projects.get(params.project).id, params.branch);
+  serve('POST /projects/:project/branches/:branch/recover', ({ params, project }) => {
+    deletedBranches.recover(project.id, params.branch);
     // Read the branch after the commit, which can restrict it.
     const row = branches.get(params.project, params.branch);
     branches.restrictedRows.warnOfPasswords([row]);

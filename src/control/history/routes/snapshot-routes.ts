@@ -3,7 +3,7 @@ import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 
 export function registerSnapshots({ serve, show, control }: ApiScope): void {
-  const { projects, branches, snapshots } = control;
+  const { branches, snapshots } = control;
   const begun = (ids: readonly string[]) => ({ operations: show.operations(ids) });
 
   serve('POST /projects/:project/branches/:branch/snapshot', async ({ params, query }) => {
@@ -11,22 +11,19 @@ export function registerSnapshots({ serve, show, control }: ApiScope): void {
     return { snapshot: shapes.snapshot(created.snapshot), ...begun(created.operationIds) };
   });
 
-  serve('GET /projects/:project/snapshots', ({ params }) => ({
-    snapshots: snapshots.list(projects.get(params.project).id).map(shapes.snapshot),
+  serve('GET /projects/:project/snapshots', ({ project }) => ({
+    snapshots: snapshots.list(project.id).map(shapes.snapshot),
   }));
 
-  serve('PATCH /projects/:project/snapshots/:snapshot', ({ params, body }) => {
-    const { id } = projects.get(params.project);
-    return { snapshot: shapes.snapshot(snapshots.update(id, params.snapshot, body.snapshot)) };
-  });
+  serve('PATCH /projects/:project/snapshots/:snapshot', ({ params, project, body }) => ({
+    snapshot: shapes.snapshot(snapshots.update(project.id, params.snapshot, body.snapshot)),
+  }));
 
-  serve('DELETE /projects/:project/snapshots/:snapshot', ({ params }) => {
-    const deleted = snapshots.delete(projects.get(params.project).id, params.snapshot);
-    return begun(deleted.operationIds);
-  });
+  serve('DELETE /projects/:project/snapshots/:snapshot', ({ params, project }) =>
+    begun(snapshots.delete(project.id, params.snapshot).operationIds),
+  );
 
-  serve('POST /projects/:project/snapshots/:snapshot/restore', async ({ params, query, body, access }) => {
-    const project = projects.get(params.project);
+  serve('POST /projects/:project/snapshots/:snapshot/restore', async ({ params, project, query, body, access }) => {
     const options = { ...query, ...body };
     if (options.finalize_restore === true) {
       access.requireOnBranch('snapshots.manage', project.id, snapshots.targetOf(project.id, params.snapshot, options));
@@ -36,10 +33,9 @@ export function registerSnapshots({ serve, show, control }: ApiScope): void {
     return { ...show.change(restored), endpoints: show.endpoints(restored.endpoints) };
   });
 
-  serve('POST /projects/:project/branches/:branch/finalize_restore', async ({ params, body, access }) => {
-    const project = projects.get(params.project);
-    access.requireOnBranch('snapshots.manage', project.id, branches.get(project.id, params.branch).restored_as);
-    return begun(await snapshots.finalize(project, params.branch, body?.name));
+  serve('POST /projects/:project/branches/:branch/finalize_restore', async ({ project, branch, body, access }) => {
+    access.requireOnBranch('snapshots.manage', project.id, branch.restored_as);
+    return begun(await snapshots.finalize(project, branch.id, body?.name));
   });
 
   serve('GET /projects/:project/branches/:branch/backup_schedule', ({ params }) => ({

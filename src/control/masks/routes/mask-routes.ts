@@ -15,23 +15,18 @@ import { headOfSource, maskedBranches, sourceOf, type SourceState, storedRules }
 import { purgeDerived } from '../purge.ts';
 import { requireReference, rulesForDraft, rulesForTrial, rulesWithReference, withReference } from '../reference.ts';
 import { suggestions } from '../suggestions.ts';
+import type { BranchRow } from '../../metadata/metadata.ts';
 import { branchCreateFields, rejectUnsupportedFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import { explainedMasking } from './stale-reasons.ts';
 
 const PROGRESS_INTERVAL_MS = 10_000;
 
-interface OfBranch {
-  readonly params: { readonly project: string; readonly branch: string };
-  readonly access: Access;
-}
-
 export function registerMasks(api: ApiScope): void {
   const { serve, control } = api;
   registerMaskedBranches(api);
   registerPurge(api);
-  const headOf = ({ params }: OfBranch) => {
-    const source = control.branches.get(params.project, params.branch);
+  const headOf = (source: BranchRow) => {
     control.masks.requireSupported(source);
     return headOfSource(control, source);
   };
@@ -39,7 +34,7 @@ export function registerMasks(api: ApiScope): void {
   serve('POST /projects/:project/branches/:branch/masks/check', async (request) => {
     const { metadata } = control.context;
     const given = acceptRules(metadata, request.body.rules);
-    const state = await headOf(request);
+    const state = await headOf(request.branch);
     if (request.query.sample === 'true') {
       const { rules, warnings } = await rulesForTrial(control, request.access, state, given);
       const tried = await tryRules(control, state, rules);
@@ -54,26 +49,25 @@ export function registerMasks(api: ApiScope): void {
   serve('POST /projects/:project/branches/:branch/masks/preview', async (request) => {
     request.access.requireOnBranch('rows.read', request.params.project, request.params.branch);
     const given = acceptRules(control.context.metadata, request.body.rules);
-    const state = await headOf(request);
+    const state = await headOf(request.branch);
     const { rules } = await rulesForTrial(control, request.access, state, given);
     return previewOf(control, state, rules, request.body);
   });
 
   serve('GET /projects/:project/branches/:branch/masks/suggestions', async (request) => {
-    const state = await headOf(request);
+    const state = await headOf(request.branch);
     const rules = await rulesForDraft(control, request.access, state, request.query.reference);
     return suggestions(control, state, rules);
   });
 }
 
 function registerMaskedBranches({ serve, show, control }: ApiScope): void {
-  const { masks, branches, projects, context } = control;
+  const { masks, branches, context } = control;
   const { metadata } = context;
-  const masking = ({ params, access }: OfBranch) =>
-    explainedMasking(control, access, masks.get(params.project, params.branch));
+  const masking = (access: Access, { project_id: projectId, id }: BranchRow) =>
+    explainedMasking(control, access, masks.get(projectId, id));
 
-  serve('POST /projects/:project/masked_branches', async ({ params, body, access }) => {
-    const project = projects.get(params.project);
+  serve('POST /projects/:project/masked_branches', async ({ project, body, access }) => {
     const { branch: { parent_id: sourceId = branches.defaultBranch(project.id).id, ...asked } = {}, endpoints = [] } =
       body;
     access.requireOnBranch('masks.manage', project.id, sourceId);
@@ -98,23 +92,22 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
     });
     return {
       ...show.change({ branch: branches.get(project.id, created.id), operationIds: [operationId] }),
-      masking: masking({ params: { ...params, branch: created.id }, access }),
+      masking: masking(access, created),
       run,
       endpoints: show.endpoints(control.endpoints.records.ofBranch(created.id)),
     };
   });
 
-  serve('GET /projects/:project/masked_branches', ({ params, access }) => ({
-    masked_branches: maskedBranches(metadata, projects.get(params.project).id)
+  serve('GET /projects/:project/masked_branches', ({ project, access }) => ({
+    masked_branches: maskedBranches(metadata, project.id)
       .filter(({ branch }) => access.sees(branch.id))
       .map((each) => explainedMasking(control, access, each)),
   }));
 
-  serve('POST /projects/:project/branches/:branch/refresh', async (request) => {
-    const { params, access } = request;
+  serve('POST /projects/:project/branches/:branch/refresh', async ({ params, body, access }) => {
     const masked = masks.refreshable(params.project, params.branch);
-    const { rules: document, full: isFull, accept_replaced: acceptsReplaced } = request.body ?? {};
-    const rereads = request.body?.reread_reference === true;
+    const { rules: document, full: isFull, accept_replaced: acceptsReplaced } = body ?? {};
+    const rereads = body?.reread_reference === true;
     if (document !== undefined || rereads || isFull === true || acceptsReplaced === true) {
       access.requireOnBranch('masks.manage', params.project, sourceOf(metadata, masked).id);
     }
@@ -138,7 +131,7 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
       if (access.seesErrorsOf(params.project, params.branch)) throw error;
       throw new StrataError(toStrataError(error).code, `the refresh of branch ${masked.branch.name} ${HIDDEN_ERROR}`);
     });
-    return { masking: masking(request), run, operations: show.operations([operationId]) };
+    return { masking: masking(access, masked.branch), run, operations: show.operations([operationId]) };
   });
 
   serve('POST /projects/:project/branches/:branch/masks/compare', ({ params, body, access }) => {
@@ -155,7 +148,7 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
   serve('PATCH /projects/:project/branches/:branch/masks', (request) => {
     const { branch } = masks.refreshable(request.params.project, request.params.branch);
     metadata.update('masked_branches', branch.id, { refresh_seconds: request.body.refresh_interval_seconds });
-    return { masking: masking(request) };
+    return { masking: masking(request.access, branch) };
   });
 }
 

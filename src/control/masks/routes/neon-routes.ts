@@ -36,7 +36,7 @@ const UNSUPPORTED = [
 ] as const;
 
 export function registerAnonymizedBranches({ serve, show, control }: ApiScope): void {
-  const { masks, branches, projects, context, operations } = control;
+  const { masks, branches, context, operations } = control;
   const { metadata } = context;
   /** Throws unless the caller may read and change the rules. */
   const rulesOf = (masked: Masked, access: Access): NeonRule[] => {
@@ -58,8 +58,7 @@ export function registerAnonymizedBranches({ serve, show, control }: ApiScope): 
     await started.promise;
   };
 
-  serve('POST /projects/:project/branch_anonymized', async ({ params, body, access }) => {
-    const project = projects.get(params.project);
+  serve('POST /projects/:project/branch_anonymized', async ({ project, body, access }) => {
     const { branch_create: create = {}, masking_rules: rules = [], annotation_value: annotation } = body ?? {};
     const { branch: asked = {}, endpoints = [] } = create;
     const sourceId = asked.parent_id ?? branches.defaultBranch(project.id).id;

@@ -7,8 +7,7 @@ import type { ApiScope } from '../../routes/serve.ts';
 import { askerOf, mergeAnswer } from './merge-answer.ts';
 
 export function registerMerges({ serve, control }: ApiScope): void {
-  serve('GET /projects/:project/merges', ({ params, query, access }) => {
-    const project = control.projects.get(params.project);
+  serve('GET /projects/:project/merges', ({ project, query, access }) => {
     if (query.branch_id) access.requireOnBranch('branch.read', project.id, query.branch_id);
     const branchId = query.branch_id && control.branches.get(project.id, query.branch_id).id;
     const merges = pastMerges(control.context, project).filter(

@@ -15,7 +15,7 @@ import type { MergeRequestRow } from '../request-records.ts';
 import { approveScript, reviewScript } from '../scripts/script-reviews.ts';
 import type { BranchRow, Metadata } from '../../metadata/metadata.ts';
 import { whileConnected } from '../../routes/answers.ts';
-import type { ApiScope } from '../../routes/serve.ts';
+import type { ApiRequest, ApiScope } from '../../routes/serve.ts';
 import { mergeAnswer, resolverOf } from './merge-answer.ts';
 import { previewRequest, STAND_IN_NOTES } from '../request-previews.ts';
 import { previewScript } from '../scripts/script-previews.ts';
@@ -23,16 +23,12 @@ import { attachmentsOf, scriptAnswer } from './script-answers.ts';
 
 const LISTED_BY_DEFAULT = 100;
 
-interface Asked {
-  readonly params: { readonly project: string; readonly request: string };
-  readonly access: Access;
-}
+type Asked = ApiRequest<'GET /projects/:project/merge_requests/:request'>;
 
 export function registerMergeRequests(api: ApiScope): void {
   const { serve, control } = api;
-  const { mergeRequests: requests, branches, projects, context } = control;
-  const find = ({ params: { project, request }, access }: Asked): MergeRequestRow => {
-    const { id } = projects.get(project);
+  const { mergeRequests: requests, branches, context } = control;
+  const find = ({ params: { request }, project: { id }, access }: Asked): MergeRequestRow => {
     const row = /^\d{1,9}$/.test(request) ? requests.find(id, Number(request)) : undefined;
     if (row !== undefined && isVisible(context.metadata, access, row)) return row;
     throw new StrataError('not-found', `merge request ${request} does not exist in project ${id}`);
@@ -47,13 +43,12 @@ export function registerMergeRequests(api: ApiScope): void {
     return row;
   };
 
-  serve('POST /projects/:project/merge_requests', async ({ params, body: { merge_request: asked }, access }) => {
-    const { id } = projects.get(params.project);
-    access.requireOnBranch('branch.manage', id, asked.source_branch_id);
-    access.requireOnBranch('merge.request', id, asked.branch_id);
-    const named = branches.ready(id, asked.branch_id);
+  serve('POST /projects/:project/merge_requests', async ({ project, body: { merge_request: asked }, access }) => {
+    access.requireOnBranch('branch.manage', project.id, asked.source_branch_id);
+    access.requireOnBranch('merge.request', project.id, asked.branch_id);
+    const named = branches.ready(project.id, asked.branch_id);
     const branch = targetOf(control, named);
-    const pair = { source: branches.ready(id, asked.source_branch_id), branch };
+    const pair = { source: branches.ready(project.id, asked.source_branch_id), branch };
     if (asked.script) await control.endpoints.catalogSync.refreshOrWake(pair.source);
     else if (branch !== named)
       requireAllowed(context.metadata, branch, 'merge_into', `the branch that ${named.name} masks`);
@@ -67,10 +62,10 @@ export function registerMergeRequests(api: ApiScope): void {
     requests.update(row, pair, asked.body.merge_request);
     return current(asked);
   });
-  serve('GET /projects/:project/merge_requests', ({ params, query, access }) => {
+  serve('GET /projects/:project/merge_requests', ({ project, query, access }) => {
     const { status, branch_id: branchId, before, limit = LISTED_BY_DEFAULT } = query;
     const rows = requests
-      .list(projects.get(params.project).id)
+      .list(project.id)
       .filter((row) => status === undefined || (status === 'open' ? row.closed_at === null : row.status === status))
       .filter((row) => branchId === undefined || [row.source_branch_id, row.branch_id].includes(branchId))
       .filter((row) => row.number < Number(before ?? Infinity) && isVisible(context.metadata, access, row));
@@ -139,8 +134,7 @@ function registerPreviews({ serve, control }: ApiScope, find: (asked: Asked) => 
     return { ...answer, notes, tried_on: triedOn, is_followed: branch.follow_method !== null };
   };
 
-  serve('POST /projects/:project/merge_request_previews', ({ params, body, access }) => {
-    const { id } = control.projects.get(params.project);
+  serve('POST /projects/:project/merge_request_previews', ({ project: { id }, body, access }) => {
     access.requireOnBranch('merge.request', id, body.branch_id);
     return preview(access, body.source_branch_id, targetOf(control, branches.ready(id, body.branch_id)), body.rows);
   });

@@ -13,14 +13,13 @@ import { changeAllowedExtensions } from '../allowed-extensions.ts';
 import { refusePgVersion } from '../projects.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 
-export function registerExtensions({ serve, control: { projects, context } }: ApiScope): void {
+export function registerExtensions({ serve, control: { context } }: ApiScope): void {
   serve('GET /allowed_extensions', () => ({ allowed_extensions: new Settings(context.metadata).allowedExtensions }));
   serve('PATCH /allowed_extensions', async ({ body }) => ({
     allowed_extensions: await changeAllowedExtensions(context, body),
   }));
 
-  serve('GET /projects/:project/available_extensions', async ({ params, query }) => {
-    const project = projects.get(params.project);
+  serve('GET /projects/:project/available_extensions', async ({ project, query }) => {
     const pgVersion = Number(query.pg_version ?? project.pg_version);
     if (pgVersion !== project.pg_version) refusePgVersion(context, pgVersion);
     const isOwn = pgVersion === project.pg_version && query.pg_build === undefined;
@@ -28,9 +27,8 @@ export function registerExtensions({ serve, control: { projects, context } }: Ap
     return { extensions: await context.computeAdmin.extensions(pgVersion, pgBuild) };
   });
 
-  serve('GET /projects/:project/available_preload_libraries', async ({ params }) => {
-    const { pg_version: pgVersion, pg_build: pgBuild } = projects.get(params.project);
-    const libraries = await context.computeAdmin.preloadLibraries(pgVersion, pgBuild);
+  serve('GET /projects/:project/available_preload_libraries', async ({ project }) => {
+    const libraries = await context.computeAdmin.preloadLibraries(project.pg_version, project.pg_build);
     return {
       libraries: libraries.map(({ name, description, version }) => ({
         library_name: name,

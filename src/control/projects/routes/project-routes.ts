@@ -81,30 +81,26 @@ export function registerProjects({ serve, show, control }: ApiScope): void {
     };
   });
 
-  serve('GET /projects/:project', ({ params }) => ({
-    project: shown(projects.get(params.project)),
-  }));
+  serve('GET /projects/:project', ({ project }) => ({ project: shown(project) }));
 
-  serve('PATCH /projects/:project', async (request) => {
-    const current = { project: shown(projects.get(request.params.project)) };
-    rejectUnsupportedFields(request.body, projectUpdateFields, current);
-    if ((request.body.project.restricted_branching ?? request.body.project.strict_restriction) !== undefined) {
-      request.access.require('branch.restrict', current.project.id);
+  serve('PATCH /projects/:project', async ({ project, body, access }) => {
+    rejectUnsupportedFields(body, projectUpdateFields, { project: shown(project) });
+    if ((body.project.restricted_branching ?? body.project.strict_restriction) !== undefined) {
+      access.require('branch.restrict', project.id);
     }
-    checkDevelopmentBase(control, current.project.id, request.body.project.settings?.['development_base_id']);
-    const holder = projectHolder(current.project.id);
-    const limits = readQuota(request.body.project.settings?.['quota'], QUOTA_PATH);
+    checkDevelopmentBase(control, project.id, body.project.settings?.['development_base_id']);
+    const holder = projectHolder(project.id);
+    const limits = readQuota(body.project.settings?.['quota'], QUOTA_PATH);
     const quota = quotaOf(context.metadata, holder);
     const changesQuota = QUOTA_FIELDS.some((field) => (limits[field] ?? quota[field]) !== quota[field]);
-    if (changesQuota) request.access.require('platform.manage');
-    const postgres = projects.get(current.project.id);
-    await checkPreloadLibraries(context, postgres, request.body.project);
-    const asked = await withDefaultPgSettings(context, postgres, request.body.project);
-    const row = await updateProject(control, request.params.project, asked);
+    if (changesQuota) access.require('platform.manage');
+    await checkPreloadLibraries(context, project, body.project);
+    const asked = await withDefaultPgSettings(context, project, body.project);
+    const row = await updateProject(control, project.id, asked);
     if (changesQuota) await control.endpoints.lifecycle.applyQuota(holder);
     const running = asked.default_endpoint_settings === undefined ? [] : control.endpoints.records.list(row.id);
     const restarts = await Promise.all(running.map(({ id }) => control.endpoints.lifecycle.configure(row.id, id)));
-    if (request.body.project.history_retention_seconds !== undefined) {
+    if (body.project.history_retention_seconds !== undefined) {
       await context.storage.setRetention(row.tenant_id, row.history_retention_seconds);
     }
     return { project: shown(row), operations: show.operations(restarts.flat()) };
@@ -117,8 +113,7 @@ export function registerProjects({ serve, show, control }: ApiScope): void {
   });
 
   // An extension to Neon's API: garbage-collects history that is older than the retention period and not pinned.
-  serve('POST /projects/:project/storage/collect', async ({ params }) => {
-    const project = projects.get(params.project);
+  serve('POST /projects/:project/storage/collect', async ({ project }) => {
     // Send the retention period to storage before garbage collection, because after a restart storage may not have
     // received it yet.
     await control.sendRetention(project.id);
@@ -151,7 +146,7 @@ export function registerProjects({ serve, show, control }: ApiScope): void {
 
   serve('GET /projects/:project/connection_uri', async (request) => {
     const { branch_id, endpoint_id, database_name, role_name, pooled, host } = request.query;
-    const projectId = projects.get(request.params.project).id;
+    const projectId = request.project.id;
     const { access } = request;
     const branchId = branch_id ?? (endpoint_id === undefined ? defaultBranchId(control, access, projectId) : undefined);
     if (branchId !== undefined) access.requireOnBranch('branch.connect', projectId, branchId);

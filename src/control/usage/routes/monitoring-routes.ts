@@ -33,8 +33,7 @@ export function registerMonitoring(
     const { period, fromMs } = windowOf(query);
     return { ...shownPeriod(period), samples: history.of(id, period, fromMs).map(ofEndpoint) };
   });
-  serve('GET /projects/:project/branches/:branch/metrics', ({ params, query }) => {
-    const { id } = control.branches.get(params.project, params.branch);
+  serve('GET /projects/:project/branches/:branch/metrics', ({ branch: { id }, query }) => {
     const { period, fromMs } = windowOf(query);
     const samples = history.of(id, period, fromMs).map((row) => ({
       at: formatTimestampMs(row.start),
@@ -63,8 +62,7 @@ export function registerMonitoring(
     };
   });
   if (consumption === undefined) return;
-  serve('GET /projects/:project/storage/history', async ({ params }) => {
-    const { id } = control.projects.get(params.project);
+  serve('GET /projects/:project/storage/history', async ({ project: { id } }) => {
     await consumption.measure(id);
     const nowMs = control.context.now();
     const rows = consumption.history(id, 'hour', nowMs - STORAGE_PERIOD_MS, nowMs + 1);

@@ -59,31 +59,27 @@ export function registerUsers(api: ApiScope, accounts: Accounts): void {
     };
   });
 
-  serve('GET /projects/:project/members', ({ params, access }) => {
-    const { id } = control.projects.get(params.project);
-    const memberIds = db.selectFrom('members').select('user_id').where('project_id', '=', id);
+  serve('GET /projects/:project/members', ({ project, access }) => {
+    const memberIds = db.selectFrom('members').select('user_id').where('project_id', '=', project.id);
     const members = metadata.all(db.selectFrom('users').selectAll().where('id', 'in', memberIds).orderBy('name'));
     return { users: members.map((user) => shown(user, access)) };
   });
 
-  serve('POST /projects/:project/members', ({ params, body, access }) =>
+  serve('POST /projects/:project/members', ({ project, body, access }) =>
     metadata.transaction(() => {
-      const project = control.projects.get(params.project);
       const user = users.create(body.name, 'invitation');
       users.setRole(user.id, project.id, body.role);
       return invite(user, access);
     }),
   );
 
-  serve('PUT /projects/:project/members/:user', ({ params, body, access }) => {
-    const project = control.projects.get(params.project);
+  serve('PUT /projects/:project/members/:user', ({ params, project, body, access }) => {
     const user = users.get(params.user);
     users.setRole(user.id, project.id, body.role);
     return { user: shown(user, access), passwords: withdrawnPasswords(metadata, user, [project.id]) };
   });
 
-  serve('DELETE /projects/:project/members/:user', ({ params, access }) => {
-    const project = control.projects.get(params.project);
+  serve('DELETE /projects/:project/members/:user', ({ params, project, access }) => {
     const user = users.get(params.user);
     const revokedCount = users.removeMember(user, project.id);
     const passwords = seenPasswords(metadata, user.name, [project.id]);
