@@ -19,6 +19,13 @@ export function defaultBranchId({ branches }: Control, access: Access, projectId
   return access.key.sandbox_branch_id ?? branches.defaultBranch(projectId).id;
 }
 
+/** Throws `not-found` if a request names another organization than the only one. */
+export function assertOrganization(id: string | undefined): void {
+  const only = shapes.ORGANIZATION_ID;
+  if (id === undefined || id === only) return;
+  throw new StrataError('not-found', `organization ${id} does not exist: the only organization is ${only}`);
+}
+
 export function pageOf(query: PageQuery, limits: { default: number; max: number }): { limit: number; cursor?: string } {
   const limit = query.limit === undefined ? limits.default : Number(query.limit);
   if (limit < 1 || limit > limits.max) {

@@ -14,7 +14,7 @@ import {
 } from '../../api/v2/routes.ts';
 import type { Control } from '../control.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
-import { type Answers, answersOf } from './answers.ts';
+import { type Answers, answersOf, assertOrganization } from './answers.ts';
 import { fieldsOf, rejectUnsupportedFields } from './request-fields.ts';
 
 /** The objects in a route's path. Reading one looks it up, and throws `not-found` if it does not exist. */
@@ -69,6 +69,7 @@ function serve<Name extends RouteName>(server: FastifyInstance, name: Name, hand
     // fields.
     schema: { ...(query === undefined ? {} : { querystring: query }), ...(body === undefined ? {} : { body }) },
     handler: (request, reply) => {
+      assertOrganization((request.params as { readonly organization?: string }).organization);
       if (checksSpelling) rejectUnsupportedFields(request.body, fieldsOf(body!));
       // Use the access from before the handler, because a long request gets a new one periodically.
       const { access } = request;

@@ -12,13 +12,12 @@ import { expiryAt } from '../../branches/branch-expiry.ts';
 import type { Control } from '../../control.ts';
 import { isFileKey, type KeyTerms } from '../../core/api-keys.ts';
 import type { ApiScope } from '../../routes/serve.ts';
-import { ORGANIZATION_ID, USER_ID } from '../../routes/shapes.ts';
+import { USER_ID } from '../../routes/shapes.ts';
 import type { ApiKeyRow, Metadata } from '../../metadata/metadata.ts';
 import { changeQuota, keyHolder, quotaOf } from '../../quotas/quota-records.ts';
 import { requireClusterVersion } from '../../metadata/settings.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
 import { type Fields, fieldsOf, rejectUnsupportedFields } from '../../routes/request-fields.ts';
-import { assertOrganization } from '../../users/routes/user-routes.ts';
 
 const ID = /^[1-9]\d{0,14}$/;
 const SANDBOX_DEFAULTS = { max_branches: 20, branch_ttl_seconds: 7 * 24 * 60 * 60 };
@@ -45,14 +44,12 @@ export function registerApiKeys({ serve, control }: ApiScope): void {
   const shown = (row: ApiKeyRow) => shapeOf(context.metadata, row);
 
   for (const path of ['/api_keys', '/organizations/:organization/api_keys'] as const) {
-    serve(`GET ${path}`, ({ params, access }) => {
-      assertOwner(params);
+    serve(`GET ${path}`, ({ access }) => {
       const visible = keys.list().filter((row) => isVisibleKey(row, access));
       return visible.map((row) => ({ ...shown(row), created_by: ownerOf(row) }));
     });
 
-    serve(`POST ${path}`, ({ params, body, access }) => {
-      assertOwner(params);
+    serve(`POST ${path}`, ({ body, access }) => {
       rejectUnsupportedFields(body, KEY_FIELDS);
       if (body.project_id !== undefined) access.require('project.read', body.project_id);
       const projectId = body.project_id === undefined ? null : projects.get(body.project_id).id;
@@ -70,7 +67,6 @@ export function registerApiKeys({ serve, control }: ApiScope): void {
     });
 
     serve(`DELETE ${path}/:key`, ({ params, access }) => {
-      assertOwner(params);
       const row = visibleKey(context.metadata, access, params.key);
       if (isFileKey(row)) recordAllPasswords(context.metadata, row.id);
       const passwords = passwordsOfKey(context.metadata, row.id, access);
@@ -115,10 +111,6 @@ function termsOf({ branches, context }: Control, access: Access, body: BodyOf<'P
   access.require('branch.create', projectId);
   const { branch_id: baseId, quota: _quota, outbound_connections: _outbound, ...limits } = sandbox;
   return { ...terms, ...SANDBOX_DEFAULTS, ...limits, sandbox_branch_id: branches.get(projectId, baseId).id };
-}
-
-function assertOwner({ organization = ORGANIZATION_ID }: Readonly<Record<string, string>>): void {
-  assertOrganization(organization);
 }
 
 function shapeOf(metadata: Metadata, row: ApiKeyRow): Omit<ApiKey, 'created_by'> {

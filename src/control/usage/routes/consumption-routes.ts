@@ -18,10 +18,10 @@ import type { Access } from '../../access/access.ts';
 import type { Control } from '../../control.ts';
 import { decodeCursor, encodeCursor, type Page } from '../../core/pagination.ts';
 import type { ApiScope } from '../../routes/serve.ts';
-import { ORGANIZATION_ID, USER_ID } from '../../routes/shapes.ts';
+import { USER_ID } from '../../routes/shapes.ts';
 import type { ProjectRow } from '../../metadata/metadata.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
-import { assertOrganization } from '../../users/routes/user-routes.ts';
+import { assertOrganization } from '../../routes/answers.ts';
 
 const UNIT_OF = { hourly: 'hour', daily: 'day', monthly: 'month' } as const;
 const PROJECTS_MAX = 100;
@@ -160,7 +160,7 @@ function metricsOf(
   query: ConsumptionQuery,
   { context: { metadata } }: Control,
 ): (rows: readonly ConsumptionRow[]) => TimeframeUsage {
-  assertOrganization(query.org_id ?? ORGANIZATION_ID);
+  assertOrganization(query.org_id);
   const isRoot = (id: string): boolean => metadata.byId('branches', id)?.parent_id === null;
   const stored = (rows: readonly ConsumptionRow[]): number => Math.round(sumOf(rows).stored_byte_hours);
   const known: Readonly<Record<string, (rows: readonly ConsumptionRow[]) => number>> = {

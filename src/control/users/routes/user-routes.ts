@@ -46,10 +46,7 @@ export function registerUser({ serve, control }: ApiScope, accounts: Accounts): 
     plan: 'self-hosted',
   }));
   serve('GET /users/me/access', ({ access }) => ({ principal: access.principal }));
-  serve('GET /root_certificate', () => {
-    const root = accounts.rootCertificate();
-    return root === undefined ? {} : { root_certificate: root.toString() };
-  });
+  serve('GET /root_certificate', () => ({ root_certificate: accounts.rootCertificate()?.toString() }));
   serve('GET /users/me/organizations', () => ({ organizations: [organization()] }));
   serve('GET /auth', ({ access }) => ({
     account_id: access.user?.id ?? USER_ID,
@@ -60,18 +57,13 @@ export function registerUser({ serve, control }: ApiScope, accounts: Accounts): 
     regions: [{ region_id: REGION_ID, name: 'This machine', default: true, geo_lat: '0', geo_long: '0' }],
   }));
 
-  serve('GET /organizations/:organization', ({ params }) => {
-    assertOrganization(params.organization);
-    return organization();
-  });
-  serve('GET /organizations/:organization/members', ({ params }) => {
-    assertOrganization(params.organization);
+  serve('GET /organizations/:organization', organization);
+  serve('GET /organizations/:organization/members', () => {
     const people = [INSTALLATION, ...metadata.all(db.selectFrom('users').selectAll().orderBy('name'))];
     const members = people.map((person) => ({ member: memberOf(person), user: { email: emailOf(person) } }));
     return { members, pagination: {} };
   });
   serve('GET /organizations/:organization/members/:member', ({ params }) => {
-    assertOrganization(params.organization);
     const person = params.member === USER_ID ? INSTALLATION : metadata.byId('users', params.member);
     if (person !== undefined) return memberOf(person);
     const next = `list the members with GET /organizations/${ORGANIZATION_ID}/members`;
@@ -89,10 +81,4 @@ function memberOf({ id, is_admin: isAdmin }: Person) {
  */
 function emailOf({ name, email }: Person): string {
   return email ?? (name.includes('@') ? name : `${name}@localhost.localdomain`);
-}
-
-/** Throws `not-found` unless `id` is the only organization's ID. */
-export function assertOrganization(id: string): void {
-  if (id === ORGANIZATION_ID) return;
-  throw new StrataError('not-found', `organization ${id} does not exist: the only organization is ${ORGANIZATION_ID}`);
 }
