@@ -32,6 +32,7 @@ import { registerAuditLog } from '../audit/routes/audit-routes.ts';
 import { registerBackups } from '../admin/backup-routes.ts';
 import { registerFollows } from '../follow/routes/follow-routes.ts';
 import { examineFollows } from '../follow/follow-status.ts';
+import { sendError } from '../routes/answers.ts';
 import { abbreviate } from '../routes/request-fields.ts';
 import { apiOf } from '../routes/serve.ts';
 import type { Consumption } from '../usage/consumption.ts';
@@ -166,17 +167,13 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
     message,
   }));
   server.decorateRequest('access');
-  server.setErrorHandler((error: FastifyError, request, reply) => sendError(control, error, request, reply));
+  server.setErrorHandler((error: FastifyError, request, reply) => handleError(control, error, request, reply));
   server.setNotFoundHandler((request, reply) => {
     const path = request.url.split('?')[0];
-    return sendError(
-      control,
-      // Do not change the wording of this message. Neon's clients take it to mean that an optional service is missing,
-      // and continue without that service.
-      new StrataError('not-found', `${request.method} ${path} is not available: Strata does not provide this service`),
-      request,
-      reply,
-    );
+    // Do not change the wording of this message. Neon's clients take it to mean that an optional service is missing,
+    // and continue without that service.
+    const message = `${request.method} ${path} is not available: Strata does not provide this service`;
+    return sendError(reply, new StrataError('not-found', message));
   });
 
   server.get<{ Querystring: { strict?: string } }>('/health', (request, reply) => {
@@ -356,17 +353,16 @@ function readBodies(server: FastifyInstance): void {
   });
 }
 
-function sendError(control: Control, thrown: FastifyError | StrataError, request: FastifyRequest, reply: FastifyReply) {
+function handleError(control: Control, thrown: FastifyError, request: FastifyRequest, reply: FastifyReply) {
   const { disk } = control.context;
   const known = asStrataError(thrown);
   const error = known.code === 'internal' && disk !== undefined && isDiskFull(known) ? disk.error(known) : known;
-  const status = errorTable[error.code].httpStatus;
   if (error.code === 'overloaded') reply.header('retry-after', RETRY_AFTER_SECONDS);
-  else if (status >= 500 && error.code !== 'not-implemented') {
+  else if (errorTable[error.code].httpStatus >= 500 && error.code !== 'not-implemented') {
     const route = `${request.method} ${request.routeOptions.url ?? 'unknown route'}`;
     control.context.log.error({ err: error, requestId: request.id }, `${route} failed`);
   }
-  return reply.code(status).send({ request_id: request.id, code: publicCode(error.code), message: error.message });
+  return sendError(reply, error);
 }
 
 /**

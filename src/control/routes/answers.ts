@@ -4,7 +4,7 @@ import { PassThrough } from 'node:stream';
 import type { FastifyReply, FastifyRequest } from 'fastify';
 import type { ConnectionDetails } from '../../api/v2/endpoints.ts';
 import type { PageQuery } from '../../api/v2/request-values.ts';
-import { StrataError } from '../../base/errors.ts';
+import { errorTable, publicCode, StrataError } from '../../base/errors.ts';
 import { isLocalUrl, isLoopback } from '../../base/net/addresses.ts';
 import type { Access } from '../access/access.ts';
 import type { Control } from '../control.ts';
@@ -64,6 +64,12 @@ export function answersOf({ context, catalog }: Control) {
 export function remoteHostOf({ ip, host }: FastifyRequest): string | undefined {
   const url = URL.parse(`http://${host}`);
   return url === null || (isLoopback(ip) && isLocalUrl(url)) ? undefined : url.hostname.replace(/^\[|\]$/g, '');
+}
+
+/** Responds with Neon's error body, to which `details` adds fields. */
+export function sendError(reply: FastifyReply, { code, message }: StrataError, details?: object): FastifyReply {
+  const body = { request_id: reply.request.id, code: publicCode(code), message, ...details };
+  return reply.code(errorTable[code].httpStatus).send(body);
 }
 
 /** Returns a signal that aborts with `reason` when the client disconnects. */

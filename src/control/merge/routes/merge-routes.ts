@@ -1,7 +1,8 @@
 /** The API routes that merge branches and list past merges. */
-import { errorTable, publicCode } from '../../../base/errors.ts';
+import { StrataError } from '../../../base/errors.ts';
 import { conflictMessage, FastForwardPossible, mergeBranch } from '../branch-merge.ts';
 import { pastMerges } from '../past-merges.ts';
+import { sendError } from '../../routes/answers.ts';
 import { withFormerNames } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import { askerOf, mergeAnswer } from './merge-answer.ts';
@@ -15,23 +16,20 @@ export function registerMerges({ serve, control }: ApiScope): void {
     );
     return { merges: merges.filter((each) => !branchId || [each.branch_id, each.source_branch_id].includes(branchId)) };
   });
-  serve('POST /projects/:project/branches/:branch/merge', async ({ params, body, id, access }, reply) => {
+  serve('POST /projects/:project/branches/:branch/merge', async ({ params, body, access }, reply) => {
     access.requireOnBranch('rows.read', params.project, body.merge.source_branch_id);
     const { branches } = control;
     if (body.merge.open === true) branches.restrictedRows.keepOpen(access, branches.get(params.project, params.branch));
     const options = withFormerNames(body.merge, 'merge', { resolve: 'settle', cherry_pick: 'pick' });
     const terms = { ...options, ...askerOf(access) };
-    const merge = await mergeBranch(control, params.project, params.branch, terms).catch((error: unknown) => {
-      if (error instanceof FastForwardPossible) return error;
+    try {
+      const merge = await mergeBranch(control, params.project, params.branch, terms);
+      const answer = mergeAnswer(control, merge, options);
+      if (answer.conflict_count === 0 || options.preview === true) return answer;
+      return sendError(reply, new StrataError('conflict', conflictMessage(merge)), answer);
+    } catch (error) {
+      if (error instanceof FastForwardPossible) return sendError(reply, error, { can_fast_forward: true });
       throw error;
-    });
-    if (merge instanceof FastForwardPossible) {
-      const { code, message } = merge;
-      const failure = { request_id: id, code: publicCode(code), message, can_fast_forward: true };
-      return reply.code(errorTable[code].httpStatus).send(failure);
     }
-    const answer = mergeAnswer(control, merge, options);
-    if (answer.conflict_count === 0 || options.preview === true) return answer;
-    return reply.code(409).send({ request_id: id, code: 'CONFLICT', message: conflictMessage(merge), ...answer });
   });
 }

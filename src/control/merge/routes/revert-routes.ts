@@ -6,7 +6,7 @@ import { formatCount } from '../../../base/format.ts';
 import { formatCommitId } from '../../commits/commit-ids.ts';
 import type { Control } from '../../control.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
-import { streamedText } from '../../routes/answers.ts';
+import { sendError, streamedText } from '../../routes/answers.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import { revertCommits, type RevertTerms, subjectOf } from '../reverts.ts';
 import { askerOf, mergeAnswer } from './merge-answer.ts';
@@ -46,15 +46,15 @@ const WORDING = [
 ] as const;
 
 export function registerReverts({ serve, control }: ApiScope): void {
-  serve('POST /projects/:project/branches/:branch/revert', async ({ params, body, id, access }, reply) => {
+  serve('POST /projects/:project/branches/:branch/revert', async ({ params, body, access }, reply) => {
     access.requireOnBranch('rows.read', params.project, params.branch);
     const branch = control.branches.ready(params.project, params.branch);
     const answer = await revert(control, branch, { ...body.revert, ...askerOf(access) });
     if (answer.conflict_count === 0 || body.revert.preview === true) return answer;
-    return reply.code(409).send(failureOf(id, answer));
+    return sendError(reply, conflictOf(answer), answer);
   });
 
-  serve('POST /projects/:project/branches/:branch/repair_script', async ({ params, body, id, access }, reply) => {
+  serve('POST /projects/:project/branches/:branch/repair_script', async ({ params, body, access }, reply) => {
     access.requireOnBranch('rows.read', params.project, params.branch);
     const branch = control.branches.ready(params.project, params.branch);
     const { text, write } = streamedText();
@@ -78,7 +78,7 @@ export function registerReverts({ serve, control }: ApiScope): void {
     // The script begins only after the revert has succeeded on a copy of the branch.
     const refused = await Promise.race([begun.promise, ended]);
     if (refused === undefined) return reply.type('application/sql; charset=utf-8').send(text);
-    if (refused.conflict_count > 0) return reply.code(409).send(failureOf(id, refused));
+    if (refused.conflict_count > 0) return sendError(reply, conflictOf(refused), refused);
     throw new StrataError('conflict', `cannot write a repair script: ${refused.notes.join('; ')}`);
   });
 }
@@ -104,11 +104,9 @@ function reworded(message: string): string {
   return WORDING.reduce((text, [words, replacement]) => text.replace(words, replacement), message);
 }
 
-function failureOf(requestId: string, answer: RevertAnswer) {
-  const message =
-    `${formatCount(answer.conflict_count, 'conflict')}: nothing was reverted; ` +
-    'resolve conflicts individually, with rules, or by preferring a side';
-  return { request_id: requestId, code: 'CONFLICT', message, ...answer };
+function conflictOf({ conflict_count: count }: RevertAnswer): StrataError {
+  const next = 'resolve conflicts individually, with rules, or by preferring a side';
+  return new StrataError('conflict', `${formatCount(count, 'conflict')}: nothing was reverted; ${next}`);
 }
 
 function summaryOf({ tables, schema_statements: statements, notes }: RevertAnswer): string[] {
