@@ -24,7 +24,7 @@ import { StrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import { isLoopback } from '../base/net/addresses.ts';
 import { Branches, purgeProject } from './branches/branches.ts';
-import { CatalogChanges } from './branches/catalog-changes.ts';
+import { CatalogChanges, type RoleChange } from './branches/catalog-changes.ts';
 import { SchemaBranches } from './branches/schema-branches.ts';
 import { ApiKeys } from './core/api-keys.ts';
 import { AuditLog } from './core/audit-log.ts';
@@ -339,11 +339,7 @@ export class Control implements WakeService {
   }
 
   /** Gives the role a new random password. A running compute accepts it once the returned operation has finished. */
-  async resetPassword(
-    projectId: string,
-    branchId: string,
-    roleName: string,
-  ): Promise<{ role: RoleRow; password: string; operationId: string }> {
+  async resetPassword(projectId: string, branchId: string, roleName: string): Promise<Required<RoleChange>> {
     const { metadata, operations } = this.context;
     await this.endpoints.catalogSync.refreshOrWake(this.branches.changeable(projectId, branchId));
     this.catalog.loginRole(branchId, roleName);
@@ -358,7 +354,7 @@ export class Control implements WakeService {
       `password change of role ${roleName}`,
       this.endpoints.catalogSync.applyCatalog(branch, operationId),
     );
-    return { role: this.catalog.role(branchId, roleName), password: renewed.password, operationId };
+    return { role: this.catalog.role(branchId, roleName), password: renewed.password, operationIds: [operationId] };
   }
 
   /**

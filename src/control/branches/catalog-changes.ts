@@ -19,7 +19,7 @@ const GRANTS_CLUSTER_VERSION = 10;
 
 export interface RoleChange {
   readonly role: RoleRow;
-  /** The new role's password. Present only in the response to the request that creates the role. */
+  /** The role's password. Present only in the response to the request that creates or resets it. */
   readonly password?: string;
   readonly operationIds: readonly string[];
 }

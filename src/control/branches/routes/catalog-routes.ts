@@ -42,20 +42,16 @@ export function registerRoles({ serve, show, control }: ApiScope): void {
   serve('POST /projects/:project/branches/:branch/roles/:role/reset_password', async (request) => {
     const { project, branch, role } = request.params;
     const { database_name: database } = request.query;
-    const connection = (password: string | undefined) =>
-      database === undefined
-        ? {}
-        : {
-            connection_uri: control.connectionUri(control.endpointFor(project, branch), role, database, {
-              remoteHost: remoteHostOf(request),
-              passwordOf: () => password,
-            }),
-          };
+    const connection = (password: string | undefined) => {
+      if (database === undefined) return undefined;
+      const options = { remoteHost: remoteHostOf(request), passwordOf: () => password };
+      return control.connectionUri(control.endpointFor(project, branch), role, database, options);
+    };
     await control.endpoints.catalogSync.refreshOrWake(control.branches.changeable(project, branch));
     // Build the connection string once before the password is reset, so that invalid arguments are rejected first.
     connection(undefined);
-    const { operationId, ...reset } = await control.resetPassword(project, branch, role);
-    return { ...changed({ ...reset, operationIds: [operationId] }), ...connection(reset.password) };
+    const reset = await control.resetPassword(project, branch, role);
+    return { ...changed(reset), connection_uri: connection(reset.password) };
   });
 }
 
