@@ -14,7 +14,7 @@ import type { Database } from '../../api/v2/databases.ts';
 import type { Endpoint, EndpointSettings } from '../../api/v2/endpoints.ts';
 import type { DataImport } from '../../api/v2/imports.ts';
 import type { Operation } from '../../api/v2/operations.ts';
-import type { Project, ProjectDetails, ProjectListItem } from '../../api/v2/projects.ts';
+import type { Project, ProjectDetails } from '../../api/v2/projects.ts';
 import type { Role } from '../../api/v2/roles.ts';
 import type { Snapshot } from '../../api/v2/snapshots.ts';
 import type { BranchStorage, ObjectStore } from '../../api/v2/storage.ts';
@@ -23,10 +23,11 @@ import type { PointInHistory } from '../branches/branch-points.ts';
 import { refusalsOf } from '../core/branch-traits.ts';
 import type { ListedDatabase } from '../endpoints/catalog.ts';
 import type { Metadata } from '../metadata/metadata.ts';
+import { db } from '../metadata/query.ts';
 import type { BranchRow, EndpointRow, ImportRow, OperationRow, ProjectRow, RoleRow } from '../metadata/metadata.ts';
 import { ownPlace } from '../endpoints/connection-uri.ts';
 import { shownLimits } from '../endpoints/compute-size.ts';
-import type { ControlConfig } from '../core/context.ts';
+import type { ControlConfig, ControlContext } from '../core/context.ts';
 import { replicaOf } from '../endpoints/replicas.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { formatTimestampMs, formatTimestampUs } from '../core/timestamps.ts';
@@ -48,7 +49,10 @@ const NOTHING_BILLED = {
   written_data_bytes: 0,
 } as const;
 
-function projectBase(row: ProjectRow, config: ControlConfig, lastActive: number | undefined): Project {
+/** Returns the fields that a project has both in a list and on its own. */
+export function projectBase(row: ProjectRow, { metadata, config }: ControlContext): Project {
+  const endpoints = db.selectFrom('endpoints').where('project_id', '=', row.id);
+  const activity = metadata.get(endpoints.select((eb) => eb.fn.max('last_active').as('latest')));
   const settings = JSON.parse(row.settings) as Project['settings'];
   const logicalBytesMax = settings.quota?.logical_size_bytes || LOGICAL_SIZE_LIMIT_BYTES;
   return {
@@ -72,7 +76,7 @@ function projectBase(row: ProjectRow, config: ControlConfig, lastActive: number 
     updated_at: formatTimestampMs(row.updated_at),
     owner_id: USER_ID,
     org_id: ORGANIZATION_ID,
-    ...(lastActive === undefined ? {} : { compute_last_active_at: formatTimestampMs(lastActive) }),
+    ...optionalTime('compute_last_active_at', activity?.latest ?? null),
     ...optionalTime('deleted_at', row.deleted_at),
     ...optionalTime('recoverable_until', row.recoverable_until),
     // Neon's API has no `incomplete` field. It marks a project whose import the client has not completed yet.
@@ -82,16 +86,11 @@ function projectBase(row: ProjectRow, config: ControlConfig, lastActive: number 
   };
 }
 
-/** `lastActiveMs` is the time of the latest activity on any of the project's endpoints. */
-export function projectListItem(row: ProjectRow, config: ControlConfig, lastActiveMs?: number): ProjectListItem {
-  return { ...projectBase(row, config, lastActiveMs), active_time: 0 };
-}
-
-export function project(row: ProjectRow, config: ControlConfig, lastActiveMs?: number): ProjectDetails {
+export function project(row: ProjectRow, context: ControlContext): ProjectDetails {
   return {
     ...NOTHING_BILLED,
     data_storage_bytes_hour: 0,
-    ...projectBase(row, config, lastActiveMs),
+    ...projectBase(row, context),
     consumption_period_start: formatTimestampMs(row.created_at),
     consumption_period_end: formatTimestampMs(row.created_at),
   };

@@ -1,32 +1,30 @@
 /** API routes for projects and for imports of data directories. */
 import { QUOTA_FIELDS, readQuota } from '../../../api/settings/quotas.ts';
 import { StrataError } from '../../../base/errors.ts';
-import { db } from '../../metadata/query.ts';
 import type { Control } from '../../control.ts';
 import { chooseBuild } from '../../core/pg-builds.ts';
 import { providePassword } from '../../follow/logins.ts';
 import { withDefaultPgSettings } from '../../endpoints/pg-settings.ts';
 import { checkPreloadLibraries } from './extension-routes.ts';
 import { projectHolder, quotaOf } from '../../quotas/quota-records.ts';
-import { QUOTA_PATH } from '../projects.ts';
+import { QUOTA_PATH, refusePgVersion } from '../projects.ts';
 import { updateProject } from '../project-update.ts';
 import { rejectUnsupportedFields, projectCreateFields, projectUpdateFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { ProjectRow } from '../../metadata/metadata.ts';
 import { connectionDetails, defaultBranchId, pageOf, remoteHostOf } from '../../routes/answers.ts';
-import { refusePgVersion } from '../projects.ts';
 
 const PROJECTS_LIMIT = { default: 10, max: 400 };
 
 export function registerProjects({ serve, show, control }: ApiScope): void {
   const { projects, deletedProjects, imports, context } = control;
-  const shown = (row: ProjectRow) => shapes.project(row, context.config, lastActive(control, row.id));
+  const shown = (row: ProjectRow) => shapes.project(row, context);
 
   serve('GET /projects', ({ query, access }) => {
     const list = projects.list(pageOf(query, PROJECTS_LIMIT), query, access.projects('project.read'));
     return {
-      projects: list.items.map((row) => shapes.projectListItem(row, context.config, lastActive(control, row.id))),
+      projects: list.items.map((row) => ({ ...shapes.projectBase(row, context), active_time: 0 })),
       unavailable_project_ids: [],
       ...(list.cursor === undefined ? {} : { pagination: { cursor: list.cursor } }),
       applications: {},
@@ -169,12 +167,4 @@ function checkDevelopmentBase({ branches }: Control, projectId: string, id: unkn
   if (restricted === 0) return;
   const next = 'choose a masked or schema-only branch';
   throw new StrataError('conflict', `branch ${name} is restricted, so it cannot be the development base: ${next}`);
-}
-
-function lastActive(control: Control, projectId: string): number | undefined {
-  const query = db
-    .selectFrom('endpoints')
-    .select((eb) => eb.fn.max('last_active').as('last_active'))
-    .where('project_id', '=', projectId);
-  return control.context.metadata.get(query)?.last_active ?? undefined;
 }
