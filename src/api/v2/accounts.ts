@@ -91,8 +91,6 @@ const auditEntry = record(
 );
 export type AuditLogEntry = Static<typeof auditEntry>;
 
-const auditLog = record({ audit_log: list(auditEntry), retention_days: count }, { pagination: cursorPagination });
-
 const auditFilter = { type: 'string', maxLength: 100 } as const;
 
 const consoleLink = record(
@@ -140,7 +138,7 @@ export const accountRoutes = {
       kind: enumOf(...AUDIT_KINDS),
       user: displayName,
     }),
-    response: auditLog,
+    response: record({ audit_log: list(auditEntry), retention_days: count }, { pagination: cursorPagination }),
   },
   'PATCH /audit_log': {
     action: 'platform.manage',

@@ -86,8 +86,6 @@ export type BranchAnnotation = Static<typeof annotation>;
 
 const sortKey = enumOf('name', 'created_at', 'updated_at');
 
-const branchResponse = record({ branch, annotation });
-
 /** The last copy or major upgrade in the history of a branch, and the timeline that it created. */
 const origin = record({ kind: enumOf('project', 'upgrade', 'schema', 'masked'), timeline_id: timelineId });
 export type BranchOrigin = Static<typeof origin>;
@@ -115,8 +113,6 @@ const upgrade = record({
   notes: described(list(text), 'What to do after the upgrade'),
 });
 export type UpgradeReport = Static<typeof upgrade>;
-
-const upgradePlan = record({ upgrade });
 
 const branchUpgraded = record({ branch, operations, backup: branch, upgrade });
 export type BranchUpgraded = Static<typeof branchUpgraded>;
@@ -146,8 +142,6 @@ export const branchCreated = record(
 );
 export type BranchCreated = Static<typeof branchCreated>;
 
-const branchChanged = record({ branch, operations });
-
 /**
  * The report that the API returns when a branch is restricted. Its two lists of affected branches contain branch IDs.
  * Not in Neon's API.
@@ -158,10 +152,6 @@ const restriction = record({
   warnings: list(text),
 });
 export type RestrictionReport = Static<typeof restriction>;
-
-const branchUpdated = record({ branch, operations }, { restriction, ...restrictionWarnings });
-
-const branchRecovered = record({ branch, endpoints: list(endpoint) }, restrictionWarnings);
 
 /**
  * The response to a branch restore. Its field `backup`, which is not in Neon's API, is the branch that preserves the
@@ -258,13 +248,13 @@ export const branchRoutes = {
     response: branchList,
   },
   'GET /projects/:project/branches/count': { action: 'project.read', query: pageQuery, response: record({ count }) },
-  'GET /projects/:project/branches/:branch': { action: 'branch.read', response: branchResponse },
+  'GET /projects/:project/branches/:branch': { action: 'branch.read', response: record({ branch, annotation }) },
   'PATCH /projects/:project/branches/:branch': {
     action: 'branch.manage',
     operation: null,
     body: object({ branch: updateRequest }, ['branch']),
     checksSpelling: true,
-    response: branchUpdated,
+    response: record({ branch, operations }, { restriction, ...restrictionWarnings }),
   },
   'DELETE /projects/:project/branches/:branch': {
     action: 'branch.manage',
@@ -275,12 +265,12 @@ export const branchRoutes = {
   'POST /projects/:project/branches/:branch/recover': {
     action: 'branch.recover',
     operation: null,
-    response: branchRecovered,
+    response: record({ branch, endpoints: list(endpoint) }, restrictionWarnings),
   },
   'POST /projects/:project/branches/:branch/set_as_default': {
     action: 'project.manage',
     operation: 'set_default',
-    response: branchChanged,
+    response: record({ branch, operations }),
   },
   'POST /projects/:project/branches/:branch/restore': {
     action: 'branch.manage',
@@ -315,7 +305,7 @@ export const branchRoutes = {
     query: object({ pg_version: digits, pg_build: buildName, upgrade_method: upgradeMethod, new_branch: flagText }, [
       'pg_version',
     ]),
-    response: upgradePlan,
+    response: record({ upgrade }),
   },
   'POST /projects/:project/branches/:branch/upgrade': {
     action: 'branch.manage',

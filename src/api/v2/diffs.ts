@@ -91,8 +91,6 @@ const schemaDifference = record({
 });
 export type SchemaDifference = Static<typeof schemaDifference>;
 
-const schemaDiff = record({ diff: text });
-
 const forkChange = record(
   { tablespace_oid: count, database_oid: count, relfilenode: count, fork: text, changed_blocks: count },
   {
@@ -153,7 +151,7 @@ export const diffRoutes = {
     action: 'schema.read',
     operation: 'compare',
     query: object(comparedFields, ['db_name']),
-    response: schemaDiff,
+    response: record({ diff: text }),
   },
   'GET /projects/:project/branches/:branch/compare_objects': {
     action: 'schema.read',

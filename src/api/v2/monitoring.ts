@@ -45,8 +45,6 @@ const endpointSample = record({
 });
 export type EndpointSample = Static<typeof endpointSample>;
 
-const endpointMetrics = record({ ...periodFields, samples: list(endpointSample) });
-
 const branchSample = record({ at: time, follow_lag_seconds: measured, retained_wal_bytes: measured });
 export type BranchSample = Static<typeof branchSample>;
 
@@ -61,15 +59,11 @@ const service = record(
 );
 export type Service = Static<typeof service>;
 
-const serviceList = record({ services: list(service) });
-
 const release = record({ version: text });
 export type Release = Static<typeof release>;
 
 const requestProgress = record({ progress: text });
 export type RequestProgress = Static<typeof requestProgress>;
-
-const logList = record({ logs: list(text) });
 
 const finding = record(
   {
@@ -137,7 +131,7 @@ export const monitoringRoutes = {
     action: 'branch.read',
     summary: 'Get an endpoint’s metrics for the last hour, day or week. There are no samples while it is suspended.',
     query: metricsQuery,
-    response: endpointMetrics,
+    response: record({ ...periodFields, samples: list(endpointSample) }),
   },
   'GET /projects/:project/branches/:branch/metrics': {
     action: 'branch.read',
@@ -159,7 +153,7 @@ export const monitoringRoutes = {
   'GET /services': {
     action: 'platform.read',
     summary: 'List Strata’s processes, with advice for those that are not responding',
-    response: serviceList,
+    response: record({ services: list(service) }),
   },
   'GET /services/metrics': {
     action: 'platform.read',
@@ -167,7 +161,7 @@ export const monitoringRoutes = {
     query: metricsQuery,
     response: serviceMetrics,
   },
-  'GET /logs': { action: 'logs.read', summary: 'List the available logs', response: logList },
+  'GET /logs': { action: 'logs.read', summary: 'List the available logs', response: record({ logs: list(text) }) },
   'GET /logs/:log': {
     action: 'logs.read',
     summary:

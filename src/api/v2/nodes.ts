@@ -37,8 +37,6 @@ const nodeList = record(
 );
 export type NodeList = Static<typeof nodeList>;
 
-const projectMoved = record({ project_id: text, pageserver: text });
-
 export const nodeRoutes = {
   'GET /nodes': {
     action: 'platform.read',
@@ -59,6 +57,6 @@ export const nodeRoutes = {
     action: 'platform.manage',
     summary: 'Move a project to another pageserver of the cluster. Its computes keep running.',
     body: exactObject({ pageserver: text }, ['pageserver']),
-    response: projectMoved,
+    response: record({ project_id: text, pageserver: text }),
   },
 } satisfies RouteTable;

@@ -101,8 +101,6 @@ export const project = record(
 );
 export type ProjectDetails = Static<typeof project>;
 
-const projectResponse = record({ project });
-
 const listFields = { projects: list(projectListItem), unavailable_project_ids: list(text) };
 const projectList = record(
   { ...listFields, applications: anyObject, integrations: anyObject },
@@ -120,8 +118,6 @@ const projectCreated = record({
   endpoints: list(endpoint),
 });
 export type ProjectCreated = Static<typeof projectCreated>;
-
-const projectChanged = record({ project, operations });
 
 const projectRecovered = record({ project, branches: list(branch) }, restrictionWarnings);
 
@@ -213,11 +209,11 @@ export const projectRoutes = {
     status: 201,
     response: projectCreated,
   },
-  'GET /projects/:project': { action: 'project.read', response: projectResponse },
+  'GET /projects/:project': { action: 'project.read', response: record({ project }) },
   'PATCH /projects/:project': {
     action: 'project.manage',
     body: object({ project: updateRequest }, ['project']),
-    response: projectChanged,
+    response: record({ project, operations }),
   },
   'DELETE /projects/:project': {
     action: 'platform.manage',

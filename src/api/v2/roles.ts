@@ -19,8 +19,6 @@ export const role = record(
 );
 export type Role = Static<typeof role>;
 
-const roleList = record({ roles: list(role) });
-
 /**
  * The response to a change of a Postgres role. It has `connection_uri` only after a password reset whose request named
  * a database. That field is not in Neon's API.
@@ -28,7 +26,7 @@ const roleList = record({ roles: list(role) });
 const roleChanged = record({ role, operations }, { connection_uri: text });
 
 export const roleRoutes = {
-  'GET /projects/:project/branches/:branch/roles': { action: 'branch.read', response: roleList },
+  'GET /projects/:project/branches/:branch/roles': { action: 'branch.read', response: record({ roles: list(role) }) },
   'POST /projects/:project/branches/:branch/roles': {
     action: 'branch.manage',
     operation: 'change_catalog',

@@ -34,8 +34,6 @@ const safekeeperList = record(
 );
 export type SafekeeperList = Static<typeof safekeeperList>;
 
-const changeStarted = record({ members: list(count) });
-
 const rebuildReport = record({
   /** False for a preview, which has changed nothing. */
   done: flag,
@@ -76,7 +74,7 @@ export const safekeeperRoutes = {
     summary: 'Add, remove or replace safekeepers. The change runs in the background.',
     body: exactObject({ change }, ['change']),
     status: 202,
-    response: changeStarted,
+    response: record({ members: list(count) }),
   },
   'DELETE /safekeepers/change': {
     action: 'platform.manage',

@@ -14,10 +14,6 @@ const snapshot = record(
 );
 export type Snapshot = Static<typeof snapshot>;
 
-const snapshotResponse = record({ snapshot });
-
-const snapshotList = record({ snapshots: list(snapshot) });
-
 const snapshotCreated = record({ snapshot, operations });
 export type SnapshotCreated = Static<typeof snapshotCreated>;
 
@@ -56,11 +52,11 @@ export const snapshotRoutes = {
     query: object({ lsn: shortText, timestamp: shortText, name: displayName, expires_at: shortText }),
     response: snapshotCreated,
   },
-  'GET /projects/:project/snapshots': { action: 'usage.read', response: snapshotList },
+  'GET /projects/:project/snapshots': { action: 'usage.read', response: record({ snapshots: list(snapshot) }) },
   'PATCH /projects/:project/snapshots/:snapshot': {
     action: 'snapshots.manage',
     body: object({ snapshot: updateRequest }, ['snapshot']),
-    response: snapshotResponse,
+    response: record({ snapshot }),
   },
   'DELETE /projects/:project/snapshots/:snapshot': {
     action: 'snapshots.manage',

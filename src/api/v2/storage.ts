@@ -23,8 +23,6 @@ const objectStore = record(
 );
 export type ObjectStore = Static<typeof objectStore>;
 
-const objectStoreResponse = record({ object_store: orNull(objectStore) });
-
 const branchKind = enumOf('branch', 'snapshot', 'merge_base', 'temporary', 'shard');
 export type BranchKind = Static<typeof branchKind>;
 const branchLabel = described(text, 'The name of the branch, or what an internal branch is for');
@@ -50,8 +48,6 @@ export type BranchStorage = Static<typeof branchStorage>;
 const projectStorage = record({ branches: list(branchStorage) });
 export type ProjectStorage = Static<typeof projectStorage>;
 
-const timelineList = record({ timelines: list(record({ timeline_id: text, project_name: text, label: branchLabel })) });
-
 const storageHistory = record({
   branches: list(record({ branch_id: text, samples: list(record({ at: time, stored_bytes: bytes })) })),
 });
@@ -61,12 +57,12 @@ export const storageRoutes = {
   'GET /object_store': {
     action: 'platform.read',
     summary: 'Get the status of uploads to the object store',
-    response: objectStoreResponse,
+    response: record({ object_store: orNull(objectStore) }),
   },
   'GET /timelines': {
     action: 'platform.read',
     summary: 'List the timelines of all projects, including those of deleted and internal branches',
-    response: timelineList,
+    response: record({ timelines: list(record({ timeline_id: text, project_name: text, label: branchLabel })) }),
   },
   'GET /projects/:project/storage': {
     action: 'usage.read',
