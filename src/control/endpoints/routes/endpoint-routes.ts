@@ -10,7 +10,7 @@ import { withPgSettings } from '../pg-settings.ts';
 import { rejectUnsupportedFields, endpointCreateFields, endpointUpdateFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
-import type { EndpointRow, Metadata } from '../../metadata/metadata.ts';
+import type { EndpointRow } from '../../metadata/metadata.ts';
 import { branchesWithLayouts, homeOf, retainedShards, shardNameOf } from '../../metadata/shard-layouts.ts';
 
 const SETTINGS_TIMEOUT_MS = 2_000;
@@ -101,29 +101,22 @@ export function registerEndpoints({ serve, show, control }: ApiScope): void {
   );
 }
 
-/** Converts endpoint rows for the API, with the replication lag of read replicas. */
+/** Converts endpoint rows for the API, with their shards and the replication lag of read replicas. */
 function withLag({ endpoints, context }: Control, rows: readonly EndpointRow[]): Promise<Endpoint[]> {
   const sizeRefusal = endpoints.lifecycle.sizes?.refusal;
-  const shards = shardsByBranch(context.metadata, rows[0]?.project_id);
+  const shards = new Map<string, Endpoint['shard']>();
+  for (const home of rows[0] === undefined ? [] : branchesWithLayouts(context.metadata, rows[0].project_id)) {
+    for (const row of retainedShards(context.metadata, home)) {
+      shards.set(row.id, { name: shardNameOf(row), branch_id: home.id });
+    }
+  }
   const show = async (row: EndpointRow): Promise<Endpoint> => ({
     ...shapes.endpoint(row, context.config, {
       lagBytes: await endpoints.lifecycle.lagBytes(row),
       inForce: endpoints.lifecycle.sizes?.inForce?.(row.id),
       sizeRefusal,
     }),
-    ...(shards.has(row.branch_id) && { shard: shards.get(row.branch_id)! }),
+    shard: shards.get(row.branch_id),
   });
   return Promise.all(rows.map(show));
-}
-
-function shardsByBranch(
-  metadata: Metadata,
-  projectId: string | undefined,
-): Map<string, NonNullable<Endpoint['shard']>> {
-  const homes = projectId === undefined ? [] : branchesWithLayouts(metadata, projectId);
-  return new Map(
-    homes.flatMap((home) =>
-      retainedShards(metadata, home).map((row) => [row.id, { name: shardNameOf(row), branch_id: home.id }]),
-    ),
-  );
 }
