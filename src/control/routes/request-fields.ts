@@ -29,6 +29,8 @@ interface UnsupportedField {
   readonly advice: string;
 }
 
+type UnknownField = { readonly name: string; readonly at: string };
+
 const LONGEST_VALUE = 100;
 /** Limits the unknown fields in a request, because each is compared with all known field names. */
 const UNKNOWN_FIELDS_MAX = 1000;
@@ -141,12 +143,15 @@ export function fieldsOf(schema: TSchema): Fields {
 export function rejectUnsupportedFields(body: unknown, fields: Fields, current?: unknown): void {
   let unknownCount = 0;
   let paths: readonly string[] | undefined;
-  refuseIn(body, fields, current, '', (name, at) => {
+  for (const { name, at } of checkKnownFields(body, fields, current, '')) {
     if (++unknownCount > UNKNOWN_FIELDS_MAX) {
       throw new StrataError('bad-request', `the body has more than ${UNKNOWN_FIELDS_MAX} unknown fields: omit them`);
     }
-    refuseMisspelt(name, at, (paths ??= pathsOf(fields, '')));
-  });
+    if (name.length > LONGEST_VALUE) continue;
+    paths ??= pathsOf(fields, '');
+    const meant = paths.find((path) => isLike(name, path.slice(path.lastIndexOf('.') + 1)));
+    if (meant !== undefined) throw new StrataError('bad-request', `unknown field ${at}: did you mean ${meant}?`);
+  }
 }
 
 /**
@@ -171,41 +176,29 @@ export function withFormerNames<Fields extends object>(
   return copy;
 }
 
-function refuseIn(
-  value: unknown,
-  fields: Fields,
-  current: unknown,
-  path: string,
-  onUnknown: (name: string, at: string) => void,
-): void {
+/** Throws for the first unsupported field in `value`, and yields the unknown fields before it. */
+function* checkKnownFields(value: unknown, fields: Fields, current: unknown, path: string): Generator<UnknownField> {
   if (Array.isArray(value)) {
-    for (const [index, item] of value.entries()) refuseIn(item, fields, undefined, `${path}${index}.`, onUnknown);
+    for (const [index, item] of value.entries()) yield* checkKnownFields(item, fields, undefined, `${path}${index}.`);
     return;
   }
   if (typeof value !== 'object' || value === null) return;
   for (const [name, given] of Object.entries(value)) {
     const field = Object.hasOwn(fields, name) ? fields[name] : undefined;
     const at = `${path}${name}`;
+    const now = (current as Record<string, unknown> | undefined)?.[name];
     if (field === undefined) {
-      onUnknown(name, at);
+      yield { name, at };
     } else if (isUnserved(field)) {
-      const now = (current as Record<string, unknown> | undefined)?.[name];
       if (given === null || field.isHarmless(given, now)) continue;
       throw new StrataError('not-implemented', `${at}: ${abbreviate(given)} is not supported: ${field.advice}`);
     } else if (field !== 'served') {
       if (typeof given !== 'object') {
         throw new StrataError('bad-request', `${at} must be an object, not ${abbreviate(given)}`);
       }
-      refuseIn(given, field, (current as Record<string, unknown> | undefined)?.[name], `${at}.`, onUnknown);
+      yield* checkKnownFields(given, field, now, `${at}.`);
     }
   }
-}
-
-function refuseMisspelt(name: string, at: string, paths: readonly string[]): void {
-  if (name.length > LONGEST_VALUE) return;
-  const meant = paths.find((path) => isLike(name, path.slice(path.lastIndexOf('.') + 1)));
-  if (meant === undefined) return;
-  throw new StrataError('bad-request', `unknown field ${at}: did you mean ${meant}?`);
 }
 
 function pathsOf(fields: Fields, prefix: string): string[] {
