@@ -197,7 +197,7 @@ test("listing changes rereads the branch's head only if a requested LSN is beyon
   };
   const between = async (from: number, to: number): Promise<readonly [number, number]> => {
     const window = { from_lsn: formatLsn(from), to_lsn: formatLsn(to) };
-    const changes = await branchChanges(control.context, control.branches, project.id, branch.id, window);
+    const changes = await branchChanges(control, control.branches.ready(project.id, branch.id), window);
     return [parseLsn(changes.from_lsn), parseLsn(changes.to_lsn)];
   };
   assert.deepEqual(await between(first!, last!), [first, last]);

@@ -7,11 +7,9 @@
 import type { BlockPosition } from '../../api/pageserver.ts';
 import type { BlockChanges, BranchChangesOptions } from '../../api/v2/diffs.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { Lsn } from '../../postgres/lsn.ts';
-import { formatLsn } from '../../postgres/lsn.ts';
-import type { Branches } from '../branches/branches.ts';
+import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
-import type { ControlContext } from '../core/context.ts';
 import { decodeCursor, encodeCursor } from '../core/pagination.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
@@ -20,15 +18,13 @@ const FORK_NAMES = ['main', 'fsm', 'vm', 'init'];
 
 /** Returns the changed pages of a branch. Sizes and counts are in blocks of 8 KiB. */
 export async function branchChanges(
-  context: ControlContext,
-  branches: Branches,
-  projectId: string,
-  branchId: string,
+  parts: BranchParts,
+  branch: BranchRow,
   options: BranchChangesOptions,
 ): Promise<BlockChanges> {
-  const branch = branches.ready(projectId, branchId);
+  const { context, branches } = parts;
   const place = options.cursor === undefined ? undefined : decodePlace(options.cursor);
-  const { fromLsn, toLsn } = place ?? (await windowOf(context, branches, branch, options));
+  const { fromLsn, toLsn } = place ?? (await windowOf(parts, branch, options));
   const upgradedLsn = branches.points.lastUpgrade(branch)?.upgraded_lsn ?? 0;
   if (fromLsn < upgradedLsn) {
     throw new StrataError(
@@ -64,8 +60,7 @@ export async function branchChanges(
 }
 
 async function windowOf(
-  context: ControlContext,
-  branches: Branches,
+  { context, branches }: BranchParts,
   branch: BranchRow,
   options: BranchChangesOptions,
 ): Promise<{ fromLsn: Lsn; toLsn: Lsn }> {

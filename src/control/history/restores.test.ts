@@ -125,7 +125,7 @@ test('after a restore, a past timestamp finds the old data, but an LSN finds the
   assert.deepEqual(await at(main, four.at), ['main', four.lsn]);
 
   const changes = (from_timestamp: string) =>
-    branchChanges(control.context, control.branches, project.id, main.id, { from_timestamp });
+    branchChanges(control, control.branches.ready(project.id, main.id), { from_timestamp });
   assert.equal((await changes(one.at)).from_lsn, one.lsn);
   await assert.rejects(changes(two.at), fails('bad-request', 'first', 'restored'));
 

@@ -126,7 +126,7 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
   // An extension to Neon's API: lists the changed pages of each relation.
   serve('GET /projects/:project/branches/:branch/changes', ({ params, query, access }) => {
     if (query.compare_to !== undefined) access.requireOnBranch('schema.read', params.project, query.compare_to);
-    return branchChanges(context, branches, params.project, params.branch, query);
+    return branchChanges(control, branches.ready(params.project, params.branch), query);
   });
 
   serve('PATCH /projects/:project/branches/:branch', async ({ params, branch: row, body, access }) => {
