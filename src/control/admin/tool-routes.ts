@@ -27,24 +27,11 @@ export function registerTools({ server, control }: ApiScope, tools: StorageTools
   };
   server.register(async (scope) => {
     scope.addHook('onRoute', (route) => void (route.bodyLimit = BODY_LIMIT_BYTES));
-    const scoped = apiOf(scope, control);
-    registerScrub(scoped, cluster);
-    registerReads(scoped, cluster);
-    // This route exists only to be audited: the CLI calls it when it reads a branch's storage directly.
-    scoped.serve('GET /timelines/:timeline/local/:command', () => ({}));
-    scoped.serve('POST /uploads', () => cluster().uploads.begin());
-    scoped.serve('PATCH /uploads/:id', async ({ params, body }) => {
-      await cluster().uploads.write(params.id, body.entries);
-      return {};
-    });
-    scoped.serve('DELETE /uploads/:id', async ({ params }) => {
-      await cluster().uploads.discard(params.id);
-      return {};
-    });
+    registerRoutes(apiOf(scope, control), cluster);
   });
 }
 
-function registerScrub({ serve }: ApiScope, cluster: () => StorageTools): void {
+function registerRoutes({ serve }: ApiScope, cluster: () => StorageTools): void {
   serve('POST /scrub', ({ body }, reply) => {
     const tools = cluster();
     return sendLines(reply, async (send, signal) => {
@@ -64,9 +51,6 @@ function registerScrub({ serve }: ApiScope, cluster: () => StorageTools): void {
       await send({ report: await scrubbed.finally(() => clearInterval(timer)) });
     });
   });
-}
-
-function registerReads({ serve }: ApiScope, cluster: () => StorageTools): void {
   serve('GET /timelines/:timeline/wal', async ({ params, query: { start_lsn: start } }, reply) => {
     const { chunks, ...range } = await cluster().openWal(
       params.timeline,
@@ -84,6 +68,17 @@ function registerReads({ serve }: ApiScope, cluster: () => StorageTools): void {
   serve('POST /timelines/:timeline/lease', ({ params, body }) =>
     cluster().callPageserver(params.timeline, body.lsn === undefined ? 'releaseLsn' : 'leaseLsn', body),
   );
+  // This route exists only to be audited: the CLI calls it when it reads a branch's storage directly.
+  serve('GET /timelines/:timeline/local/:command', () => ({}));
+  serve('POST /uploads', () => cluster().uploads.begin());
+  serve('PATCH /uploads/:id', async ({ params, body }) => {
+    await cluster().uploads.write(params.id, body.entries);
+    return {};
+  });
+  serve('DELETE /uploads/:id', async ({ params }) => {
+    await cluster().uploads.discard(params.id);
+    return {};
+  });
 }
 
 function parseParams(text: string): object {

@@ -63,7 +63,7 @@ import { registerProjects } from '../projects/routes/project-routes.ts';
 import { registerBranches } from '../branches/routes/branch-routes.ts';
 import { registerSnapshots } from '../history/routes/snapshot-routes.ts';
 import { registerUpgrades } from '../upgrade/routes/upgrade-routes.ts';
-import { registerDatabases, registerRoles } from '../branches/routes/catalog-routes.ts';
+import { registerCatalog } from '../branches/routes/catalog-routes.ts';
 import { registerEndpoints } from '../endpoints/routes/endpoint-routes.ts';
 import { registerOperations } from '../core/routes/operation-routes.ts';
 import { registerMasks } from '../masks/routes/mask-routes.ts';
@@ -230,8 +230,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       registerBranches(api);
       registerSnapshots(api);
       registerUpgrades(api);
-      registerRoles(api);
-      registerDatabases(api);
+      registerCatalog(api);
       registerEndpoints(api);
       registerOperations(api);
       registerSchemas(api);

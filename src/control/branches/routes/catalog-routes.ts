@@ -9,10 +9,14 @@ import { remoteHostOf } from '../../routes/answers.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 
-export function registerRoles({ serve, show, control }: ApiScope): void {
+export function registerCatalog({ serve, show, control }: ApiScope): void {
   const { catalog, catalogChanges } = control;
-  const changed = ({ role, password, operationIds }: RoleChange) => ({
+  const roleChanged = ({ role, password, operationIds }: RoleChange) => ({
     role: shapes.role(role, password),
+    operations: show.operations(operationIds),
+  });
+  const databaseChanged = ({ database, operationIds }: DatabaseChange) => ({
+    database: shapes.database(database),
     operations: show.operations(operationIds),
   });
 
@@ -21,7 +25,7 @@ export function registerRoles({ serve, show, control }: ApiScope): void {
   }));
 
   serve('POST /projects/:project/branches/:branch/roles', async ({ params, body }) =>
-    changed(await catalogChanges.createRole(params.project, params.branch, body.role)),
+    roleChanged(await catalogChanges.createRole(params.project, params.branch, body.role)),
   );
 
   serve('GET /projects/:project/branches/:branch/roles/:role', async ({ params, branch }) => ({
@@ -30,7 +34,7 @@ export function registerRoles({ serve, show, control }: ApiScope): void {
 
   serve('DELETE /projects/:project/branches/:branch/roles/:role', async ({ params }, reply) => {
     const deleted = await catalogChanges.deleteRole(params.project, params.branch, params.role);
-    return deleted === undefined ? reply.code(204).send() : changed(deleted);
+    return deleted === undefined ? reply.code(204).send() : roleChanged(deleted);
   });
 
   serve('GET /projects/:project/branches/:branch/roles/:role/reveal_password', async ({ params, branch }) => ({
@@ -51,15 +55,7 @@ export function registerRoles({ serve, show, control }: ApiScope): void {
     // Build the connection string once before the password is reset, so that invalid arguments are rejected first.
     connection(undefined);
     const reset = await control.resetPassword(project, branch, role);
-    return { ...changed(reset), connection_uri: connection(reset.password) };
-  });
-}
-
-export function registerDatabases({ serve, show, control }: ApiScope): void {
-  const { catalog, catalogChanges } = control;
-  const changed = ({ database, operationIds }: DatabaseChange) => ({
-    database: shapes.database(database),
-    operations: show.operations(operationIds),
+    return { ...roleChanged(reset), connection_uri: connection(reset.password) };
   });
 
   serve('GET /projects/:project/branches/:branch/databases', async ({ branch }) => ({
@@ -67,7 +63,7 @@ export function registerDatabases({ serve, show, control }: ApiScope): void {
   }));
 
   serve('POST /projects/:project/branches/:branch/databases', async ({ params, body }) =>
-    changed(await catalogChanges.createDatabase(params.project, params.branch, body.database)),
+    databaseChanged(await catalogChanges.createDatabase(params.project, params.branch, body.database)),
   );
 
   serve('GET /projects/:project/branches/:branch/databases/:database', async ({ params, branch }) => ({
@@ -76,7 +72,7 @@ export function registerDatabases({ serve, show, control }: ApiScope): void {
 
   serve('PATCH /projects/:project/branches/:branch/databases/:database', async ({ params, body }) => {
     const { project, branch, database } = params;
-    return changed(await catalogChanges.updateDatabase(project, branch, database, body.database));
+    return databaseChanged(await catalogChanges.updateDatabase(project, branch, database, body.database));
   });
 
   serve('POST /projects/:project/branches/:branch/databases/:database/imported_grants', async ({ params, body }) => ({
@@ -85,7 +81,7 @@ export function registerDatabases({ serve, show, control }: ApiScope): void {
 
   serve('DELETE /projects/:project/branches/:branch/databases/:database', async ({ params }, reply) => {
     const deleted = await catalogChanges.deleteDatabase(params.project, params.branch, params.database);
-    return deleted === undefined ? reply.code(204).send() : changed(deleted);
+    return deleted === undefined ? reply.code(204).send() : databaseChanged(deleted);
   });
 }
 
