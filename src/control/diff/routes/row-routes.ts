@@ -15,19 +15,14 @@ export function registerRowComparison({ serve, show, control }: ApiScope): void 
     if (query.format === 'sql') {
       if (database === undefined) throw new StrataError('bad-request', 'db_name is required with format=sql');
       const { text, write } = streamedText();
-      await new Promise<void>((begun, failed) => {
-        withComparedRows(control, project, points, async (compared) => {
-          access.requireAgain();
-          begun();
-          await writePatch(compared, { database, table }, write);
-        }).then(
-          () => text.end(),
-          (error: Error) => {
-            failed(error);
-            text.destroy(error);
-          },
-        );
+      const begun = Promise.withResolvers<void>();
+      const ended = withComparedRows(control, project, points, async (compared) => {
+        access.requireAgain();
+        begun.resolve();
+        await writePatch(compared, { database, table }, write);
       });
+      ended.then(() => text.end()).catch((error: Error) => text.destroy(error));
+      await Promise.race([begun.promise, ended]);
       return reply.type('application/sql; charset=utf-8').send(text);
     }
     const shownRows = Math.min(Number(query.rows ?? 0), SHOWN_ROWS_MAX);
