@@ -198,6 +198,7 @@ export class Compute extends BaseCompute {
     });
     let instance = await early;
     let wal: WalStream | undefined;
+    let created: Compute | undefined;
     // If the start is aborted, kill Postgres. That also interrupts the steps below that wait for Postgres.
     const onAbort = (): void => instance?.postgres.kill();
     signal.addEventListener('abort', onAbort);
@@ -222,7 +223,7 @@ export class Compute extends BaseCompute {
         isUnhurried: environment.ownWal !== undefined,
         ...(options.isFollowed === undefined ? {} : { isFollowed: options.isFollowed }),
       });
-      const compute = new Compute(options, instance, wal);
+      const compute = (created = new Compute(options, instance, wal));
       // Open the admin session now to save time, if this start needs it. A compute without clients is started for a
       // diff or merge, which needs that session as soon as all its computes are up.
       if (spec.hasNoClients || spec.catalog !== undefined) compute.sessions.shared().catch(() => {});
@@ -265,8 +266,9 @@ export class Compute extends BaseCompute {
       await discard(instance);
       await wal?.close();
       const leader = wal?.proposer ?? proposer;
-      // Otherwise the directory would count as the only copy of its WAL, even after a clean stop of the platform.
-      await sendFinalWal(options, leader);
+      // Without this, the directory counts as the only copy of its WAL even after a clean stop of the platform. A
+      // compute also sends that WAL when its Postgres exits, and the proposer must have only one sender.
+      await (created === undefined ? sendFinalWal(options, leader) : created.#sendFinalWal());
       await leader?.close();
       throw error;
     } finally {

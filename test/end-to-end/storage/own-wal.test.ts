@@ -194,9 +194,11 @@ describe('a platform with one safekeeper loses no acknowledged commit', () => {
   });
 
   test('computes/ can be deleted after a stop that interrupts the starts of computes', async () => {
-    for (const delayMs of [0, 0, 15, 30, 60, 120]) {
+    // This library prolongs the last step of a start.
+    const project = { settings: { preload_libraries: { enabled_libraries: ['pg_stat_statements'] } } };
+    for (const delayMs of [0, 0, 15, 30, 60, 90, 120, 180]) {
       const watcher = watch(join(platform.dataDir, 'own-wal'));
-      const creating = request(platform, 'POST /projects', { body: { project: {} } }).catch(() => {});
+      const creating = request(platform, 'POST /projects', { body: { project } }).catch(() => {});
       await once(watcher, 'change').finally(() => watcher.close());
       await sleep(delayMs);
       await Promise.all([platform.stop(), creating]);
