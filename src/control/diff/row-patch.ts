@@ -51,24 +51,26 @@ type Pass = 'look' | 'gone' | 'new and changed' | 'gone and referred to';
 
 /**
  * Generates the SQL script that applies the row differences between two branches in one database. `write` receives the
- * script in chunks.
+ * script in chunks. It is first called after a whole comparison, so that an unknown name is an error without output.
  */
 export async function writePatch(
   compared: Pick<ComparedBranches, 'read' | 'shardedDatabase'>,
   asked: { readonly database: string; readonly table?: string | undefined },
   write: (text: string) => Promise<void>,
 ): Promise<void> {
-  const pass = async (name: Pass): Promise<PatchWriter> => {
-    const writer = new PatchWriter(write, name);
+  const pass = async (name: Pass, output = write): Promise<PatchWriter> => {
+    const writer = new PatchWriter(output, name);
     const childrenFirst = name !== 'new and changed';
     await compared.read({ databases: [asked.database], table: asked.table, childrenFirst }, writer);
     await writer.end();
     return writer;
   };
+  const notes: string[] = [];
+  const { passes, tables, identities, sequences } = await pass('look', async (note) => void notes.push(note));
   await write(BEGIN);
   if (asked.database === compared.shardedDatabase)
     await write(asked.table === undefined ? NOT_ON_SHARDS : ON_ALL_SHARDS);
-  const { passes, tables, identities, sequences } = await pass('look');
+  for (const note of notes) await write(note);
   // Disable triggers only if the SQL script covers the whole database, because it then already includes the rows that
   // the triggers wrote. A script for one table relies on that table's triggers to update other tables.
   const isGuarded = asked.table === undefined && tables.size > 0;

@@ -245,7 +245,8 @@ test('diff rejects invalid arguments with a hint', async () => {
   await refused(['main', '--sql'], /main has no parent to compare with: specify --from/);
   await refused(['rejected', '--table', 'nothing'], /table \\?"nothing\\?" does not exist/);
   await refused(['rejected', '--database', 'nothing'], /database \\?"nothing\\?" does not exist/);
-  await refused(['rejected', '--sql', '--table', 'nothing'], /table \\?"nothing\\?" does not exist|ended prematurely/);
+  await refused(['rejected', '--sql', '--table', 'nothing'], /table \\?"nothing\\?" does not exist/);
+  await refused(['rejected', '--sql', '--database', 'nothing'], /database \\?"nothing\\?" does not exist/);
   await refused(['rejected', '--rows', 'many'], /--rows "many" is not a number/);
 });
 

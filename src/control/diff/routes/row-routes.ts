@@ -16,11 +16,13 @@ export function registerRowComparison({ serve, show, control }: ApiScope): void 
       if (database === undefined) throw new StrataError('bad-request', 'db_name is required with format=sql');
       const { text, write } = streamedText();
       const begun = Promise.withResolvers<void>();
-      const ended = withComparedRows(control, project, points, async (compared) => {
-        access.requireAgain();
-        begun.resolve();
-        await writePatch(compared, { database, table }, write);
-      });
+      const ended = withComparedRows(control, project, points, (compared) =>
+        writePatch(compared, { database, table }, (chunk) => {
+          access.requireAgain();
+          begun.resolve();
+          return write(chunk);
+        }),
+      );
       ended.then(() => text.end()).catch((error: Error) => text.destroy(error));
       await Promise.race([begun.promise, ended]);
       return reply.type('application/sql; charset=utf-8').send(text);
