@@ -104,6 +104,7 @@ export async function exportBranch(options: BranchExportOptions): Promise<Export
     // meanwhile stays.
     rmSync(staging, { recursive: true, force: true });
     if (isNew && readdirSync(target).length === 0) rmdirSync(target);
+    options.signal.throwIfAborted();
     throw error;
   }
 }
