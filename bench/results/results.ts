@@ -251,7 +251,7 @@ export const RESULTS = {
       'Listing beside their first queries; beside later ones': ['40 ms, p99 526; 34 ms, p99 291'],
       'Longest API read during 300 new branches; wakes': ['0.12; 0.10 s'],
       'Confined against unconfined (0.13.1)': ['Reads 1.26 × (noise); commits 1.01 ×; wake time 1.05 ×, cold 0.90 ×'],
-      '5,000 projects, against a small platform': ['Wake 1.03 ×, CLI 0.99 ×; with 10,000 more branches, 1.05 and 0.94'],
+      '5,000 projects, against a small platform': ['Wake 1.03 ×, CLI 0.99 ×; 10,000 branches instead, 0.98 and 0.99'],
     },
   },
   follow: {
