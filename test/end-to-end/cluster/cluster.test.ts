@@ -326,17 +326,23 @@ void describe('a cluster on several hosts serves branches and survives failures'
     ),
   );
 
-  test("a replica drops its primary's locks when the primary's agent is killed", { skip: isShort }, async () => {
-    // Suspend the replica, so that it wakes on a different agent than the primary.
+  test("a replica drops its primary's locks when the primary's agent is killed", { skip: isShort }, async (context) => {
     await cluster.cli(['endpoints', 'suspend', idOf(replica)]);
     const locker = await cluster.connect(main);
+    // After a failure, the lock would block the following tests.
+    context.after(() => locker.end());
     await locker.query('BEGIN; LOCK TABLE items');
     // This commit also sends the lock's WAL record to the replica.
     await cluster.sql(main, 'UPDATE register SET value = value');
     const locks = `SELECT count(*) FROM pg_locks WHERE mode = 'AccessExclusiveLock'`;
-    await shows(replica, locks, '1');
     const name = await primaryAgent();
-    assert.notEqual(await cluster.agentOf(idOf(replica)), name);
+    // Placement avoids an agent that has just failed, even if the replica then runs beside its primary.
+    await until('the replica wakes on another agent', async () => {
+      await shows(replica, locks, '1');
+      if ((await cluster.agentOf(idOf(replica))) !== name) return true;
+      await cluster.cli(['endpoints', 'suspend', idOf(replica)]);
+      return false;
+    });
     await cluster.kill(name);
     await shows(replica, locks, '0');
     await cluster.start(name);
