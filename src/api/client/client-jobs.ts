@@ -16,10 +16,12 @@ export function clientJobs(api: ApiClient<RequestTimeout>): JobRunner<'dump_impo
         .catch(() => undefined);
       const job = new Job(begun?.operation.id ?? randomUUID());
       if (begun === undefined) return work(job);
+      let isCancelling = false;
       const beat = async (): Promise<void> => {
         const query = { progress: job.progress?.()?.slice(0, TEXT_LENGTH_MAX) };
         const { operation } = await api.request('GET /operations/:operation/heartbeat', { operation: job.id, query });
-        if (operation.status === 'cancelling') job.cancel();
+        isCancelling ||= operation.status === 'cancelling';
+        if (isCancelling) job.cancel();
       };
       const timer = setInterval(() => void beat().catch(() => {}), HEARTBEAT_MS).unref();
       let error: string | undefined;
@@ -27,6 +29,10 @@ export function clientJobs(api: ApiClient<RequestTimeout>): JobRunner<'dump_impo
         return await work(job);
       } catch (thrown) {
         error = toStrataError(thrown).message.slice(0, TEXT_LENGTH_MAX);
+        // The platform does not know yet of a cancellation that began in this process, as with Ctrl-C.
+        if (job.signal.aborted && !isCancelling) {
+          await api.request('POST /operations/:operation/cancel', { operation: job.id }).catch(() => {});
+        }
         throw thrown;
       } finally {
         clearInterval(timer);

@@ -53,6 +53,7 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
   let isInspecting = true;
   const work = async (job: Job): Promise<void> => {
     job.signal.addEventListener('abort', () => interrupted.abort(new CliError('the import was cancelled')));
+    signal.addEventListener('abort', () => job.cancel());
     const { source, sourceRoles } = await inspect(context, options, signal, job);
     isInspecting = false;
     const target = await openTarget(platform, options, source, existing);

@@ -3,6 +3,7 @@
  * platform is killed at the same step. Without STRATA_TEST_ALL, only a sample runs.
  */
 import assert from 'node:assert/strict';
+import { spawn } from 'node:child_process';
 import { once } from 'node:events';
 import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { type AddressInfo, createServer } from 'node:net';
@@ -185,6 +186,18 @@ for (const target of ['a new project', 'an existing branch']) {
     assert.deepEqual([await statusOf(id), await stage.find('projects')], ['cancelled', undefined]);
   });
 }
+
+test('Ctrl-C records an import as cancelled', async () => {
+  await using stage = await createStage('interrupted');
+  writeFileSync(stage.file, dumpOf('CREATE TABLE slow AS SELECT pg_sleep(600)::text'));
+  const strata = join(import.meta.dirname, '../../../bin/strata');
+  const env = { ...process.env, STRATA_DATA_DIR: platform.dataDir };
+  const child = spawn(strata, ['import', '--from', stage.file, '--name', stage.other], { env, stdio: 'ignore' });
+  const id = await importAt(LOADING);
+  child.kill('SIGINT');
+  await once(child, 'exit');
+  assert.deepEqual([await statusOf(id), await stage.find('projects')], ['cancelled', undefined]);
+});
 
 for (const ending of ['cancellation', 'crash']) {
   test(`the new project of an import survives a ${ending} if someone has branched it`, async () => {
