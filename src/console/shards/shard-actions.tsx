@@ -1,12 +1,13 @@
 /** The split, undo and cleanup actions. They can be slow, so their dialog closes and the page shows their progress. */
 import { useMutation } from '@tanstack/preact-query';
 import { useState } from 'preact/hooks';
-import type { BranchParams } from '../../api/v2/client-helpers.ts';
+import { type BranchParams, isRunning } from '../../api/v2/client-helpers.ts';
+import type { Operation } from '../../api/v2/operations.ts';
 import type { ShardSummary } from '../../api/v2/shards.ts';
 import { api, queries } from '../api.ts';
 import { formatDuration } from '../format.ts';
 import { Dialog } from '../parts/dialog.tsx';
-import { RunningJobs } from '../parts/jobs.tsx';
+import { RunningJobs, useOperations } from '../parts/jobs.tsx';
 import { Failure } from '../parts/notice.tsx';
 
 export type ShardAction =
@@ -21,9 +22,11 @@ export function useShardActions(params: BranchParams, branchName: string) {
     onSettled: () =>
       queries.invalidateQueries({ queryKey: ['api', 'GET /projects/:project/branches/:branch/shards', params] }),
   });
+  const isChange = (job: Operation) => job.branch_id === params.branch && job.kind?.startsWith('shard_') === true;
+  const isChanging = useOperations().data?.operations.some((job) => isRunning(job) && isChange(job)) ?? false;
   const view = (
     <>
-      <RunningJobs matches={(job) => job.branch_id === params.branch && job.kind!.startsWith('shard_')} />
+      <RunningJobs matches={isChange} />
       <p role="status">{change.data}</p>
       {change.error !== null && <Failure error={change.error} />}
       {asked !== undefined && (
@@ -39,7 +42,7 @@ export function useShardActions(params: BranchParams, branchName: string) {
       )}
     </>
   );
-  return { ask, isBusy: change.isPending, view };
+  return { ask, isBusy: change.isPending || isChanging, view };
 }
 
 async function perform(params: BranchParams, action: ShardAction): Promise<string> {

@@ -1,5 +1,8 @@
 /** Tests the web console's pages for a sharded branch, with a real browser. */
 import assert from 'node:assert/strict';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { dirname, join } from 'node:path';
 import { after, afterEach, before, describe, test } from 'node:test';
 import type { Browser, Locator, Page } from 'playwright-core';
 import { noChromium } from '../../clients/programs.ts';
@@ -18,9 +21,12 @@ describe('the console shows and manages the shards of a branch', { skip: noChrom
   let browser: Browser;
   let page: Page;
   const problems: string[] = [];
+  let pauseFile: string;
 
   before(async () => {
-    [platform, browser] = await Promise.all([TestPlatform.start(), launchBrowser()]);
+    pauseFile = join(mkdtempSync(join(tmpdir(), 'strata-pause-')), 'pause');
+    const env = { STRATA_TEST_PAUSE: pauseFile };
+    [platform, browser] = await Promise.all([TestPlatform.start({ env }), launchBrowser()]);
     const setup = await platform.connect();
     await setup.query(`
       CREATE TABLE orders (tenant_id bigint PRIMARY KEY, item text);
@@ -34,6 +40,7 @@ describe('the console shows and manages the shards of a branch', { skip: noChrom
   afterEach(() => assert.deepEqual(problems, []));
   after(async () => {
     await browser?.close();
+    rmSync(dirname(pauseFile), { recursive: true });
     await platform?.destroy();
   });
 
@@ -148,5 +155,15 @@ describe('the console shows and manages the shards of a branch', { skip: noChrom
     await confirm('Undo… s2', 'Undo');
     await shows('status', /Removed shard s2 in .* paused for \d/);
     await shows('row', /s1.*0–4095/);
+  });
+
+  test('the console offers no change of shards while another client makes one', async () => {
+    writeFileSync(pauseFile, 'shard_split:start');
+    const split = platform.cli(['shards', 'split', 's1']);
+    await page.getByRole('group', { name: 'Job: shard split' }).waitFor();
+    assert.deepEqual([await button('Split… s1').isDisabled(), await button('Clean up…').isDisabled()], [true, true]);
+    rmSync(pauseFile);
+    await split;
+    await button('Clean up…').click({ trial: true });
   });
 });
