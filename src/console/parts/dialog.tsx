@@ -31,6 +31,7 @@ export function Dialog(props: DialogProps) {
     event.preventDefault();
     if (isBusy) return;
     setIsBusy(true);
+    setError(undefined);
     try {
       await onConfirm(closing.signal);
       if (!closing.signal.aborted) onClose();
