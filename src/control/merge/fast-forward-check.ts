@@ -2,7 +2,9 @@
 import type { ClusterInventory } from '../../api/agent.ts';
 import type { BranchPoint, Storage } from '../../api/control.ts';
 import type { BlockPosition } from '../../api/pageserver.ts';
+import { StrataError } from '../../base/errors.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
+import type { FastForwardRecord } from '../branches/merge-records.ts';
 import { areSeparate } from '../endpoints/isolation.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
@@ -12,8 +14,14 @@ import { findChange } from './stale-preview.ts';
 import { ownerOfTimeline } from '../metadata/conditions.ts';
 
 /** Describes a fast-forward or its undo, which both replace a branch's contents. */
-export interface Replacement {
+export interface Plan {
   readonly branch: BranchRow;
+  readonly isUndo: boolean;
+  /**
+   * Text for the error message if the fast-forward is rejected. `what` is the start of the message. `nextStep` is
+   * advice that is appended if the cause is that the target branch has changes of its own.
+   */
+  readonly refusal: readonly [what: string, nextStep: string];
   /** The point in history whose data replaces the branch's contents in a fast-forward or its undo. */
   readonly contents: BranchPoint;
   /**
@@ -26,6 +34,8 @@ export interface Replacement {
    * has changed in `branch` since that base, a fast-forward would lose the changes.
    */
   baseOf(database: string): Promise<{ readonly base: PointOfBranch; readonly history: History }>;
+  /** Records the fast-forward or its undo, in the metadata transaction that swaps the timelines. */
+  record(switched: Pick<FastForwardRecord, 'previous' | 'end' | 'counterparts'>): void;
 }
 
 export interface Inspection {
@@ -35,18 +45,10 @@ export interface Inspection {
   readonly incoming: ClusterInventory;
 }
 
-export interface Obstacle {
-  readonly reason: string;
-  /**
-   * What the user can do about a rejected fast-forward. Absent if it was rejected because the target branch has changes
-   * of its own. In that case the caller supplies the advice, which depends on the command.
-   */
-  readonly nextStep?: string;
-}
-
-export async function inspect(parts: MergeParts, replacement: Replacement): Promise<Inspection | Obstacle> {
+/** Throws `conflict` if the replacement would lose something. */
+export async function inspect(parts: MergeParts, plan: Plan): Promise<Inspection> {
   const { storage, computeAdmin } = parts.context;
-  const { branch, contents, origin } = replacement;
+  const { branch, contents, origin } = plan;
   const { timeline_id: timelineId } = branch;
   // Inspect the branch's own compute instead of a copy, because only that compute knows the replication slots and open
   // transactions. Read the head LSN first. Just before the switch, the fast-forward checks for commits after this LSN,
@@ -56,38 +58,39 @@ export async function inspect(parts: MergeParts, replacement: Replacement): Prom
     await computeAdmin.inventory(id),
   ]);
   for (const { name } of own.databases) {
-    const points = { base: (await replacement.baseOf(name)).base, changed: pointOf(branch, head) };
+    const points = { base: (await plan.baseOf(name)).base, changed: pointOf(branch, head) };
     const change = await findChange(parts, branch.project_id, points, name, own.uncomparedRows);
-    if (change !== undefined) return { reason: `${branch.name} has changes of its own (${change})` };
+    if (change !== undefined) throw refusalOf(plan, `${branch.name} has changes of its own (${change})`);
   }
-  if (own.databasesWithSecrets?.length && comesFromSeparateBranch(parts, replacement)) {
+  if (own.databasesWithSecrets?.length && comesFromSeparateBranch(parts, plan)) {
     const databases = own.databasesWithSecrets.join(', ');
-    return {
-      reason: `${branch.name} would lose its stored passwords for other servers (in ${databases})`,
-      nextStep: 'merge without a fast-forward',
-    };
+    const reason = `${branch.name} would lose its stored passwords for other servers (in ${databases})`;
+    throw refusalOf(plan, reason, 'merge without a fast-forward');
   }
   const inventoryAt = (point: BranchPoint) =>
     parts.pastBranches.withCompute(branch.project_id, pointOf(branch, point), (id) => computeAdmin.inventory(id));
   const [before, incoming] = [await inventoryAt(origin), await inventoryAt(contents)];
-  return findObstacle(branch.name, before, own, incoming) ?? { head, own, incoming };
+  rejectObstacles(plan, before, own, incoming);
+  return { head, own, incoming };
+}
+
+function refusalOf({ refusal: [what, usualStep] }: Plan, reason: string, nextStep = usualStep): StrataError {
+  return new StrataError('conflict', `${what}: ${reason}; ${nextStep}`);
 }
 
 /** Returns true if a fast-forward would give the branch credentials that it must not have (endpoints/isolation.ts). */
-export function comesFromSeparateBranch(
-  { context: { metadata } }: MergeParts,
-  { branch, contents }: Replacement,
-): boolean {
+export function comesFromSeparateBranch({ context: { metadata } }: MergeParts, { branch, contents }: Plan): boolean {
   const source = metadata.get(ownerOfTimeline(contents.timelineId));
   return source === undefined || areSeparate(metadata, metadata.byId('branches', branch.id)!, source);
 }
 
-function findObstacle(
-  name: string,
+function rejectObstacles(
+  plan: Plan,
   before: ClusterInventory,
   own: ClusterInventory,
   incoming: ClusterInventory,
-): Obstacle | undefined {
+): void {
+  const { name } = plan.branch;
   const lost = Object.keys({ ...before.definitions, ...own.definitions }).filter((key) =>
     [before, incoming].every(({ definitions }) => definitions[key] !== own.definitions[key]),
   );
@@ -103,8 +106,9 @@ function findObstacle(
     ],
     [own.enabledSubscriptions, `${name} has enabled subscriptions`, 'disable them, and enable them again afterwards'],
   ];
-  const [found, reason, nextStep] = candidates.find(([each]) => each.length > 0) ?? [];
-  return found && { reason: `${reason} (${found.slice(0, 10).join(', ')})`, nextStep: nextStep! };
+  for (const [found, reason, nextStep] of candidates) {
+    if (found.length > 0) throw refusalOf(plan, `${reason} (${found.slice(0, 10).join(', ')})`, nextStep);
+  }
 }
 
 /** Returns true if a writing transaction committed or aborted in the timeline after `point`, up to `toLsn`. */

@@ -14,6 +14,7 @@ import type { Counterparts } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { sequenceOffsetAt, allocateSequenceOffset } from '../branches/disjoint-sequences.ts';
+import type { FastForwardRecord } from '../branches/merge-records.ts';
 import { withComparedBranches } from '../diff/branch-rows.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
 import { endOfSharedHistoryUs, exchangeHidden } from '../history/restores.ts';
@@ -23,27 +24,9 @@ import {
   hasTransactionEnded,
   type Inspection,
   pointOf,
-  type Replacement,
+  type Plan,
 } from './fast-forward-check.ts';
 import type { MergeParts } from './merge-parts.ts';
-
-export interface Switch {
-  readonly job: Job;
-  readonly backupName: string | undefined;
-  /**
-   * True if the roles in the data that replaces the branch's may keep their passwords. Set for the undo of a
-   * fast-forward, because that brings back the branch's own earlier data.
-   */
-  readonly trustsPasswords: boolean;
-  /** Records the fast-forward or its undo, in the metadata transaction that swaps the timelines. */
-  record(prepared: PreparedTimeline): void;
-}
-
-export interface PreparedTimeline {
-  readonly end: BranchPoint;
-  /** For each database, the mapping between the branch's schema objects before the fast-forward and those after it. */
-  readonly counterparts: readonly (readonly [string, Counterparts | null])[];
-}
 
 export class WrittenMeanwhile extends StrataError {
   constructor({ name }: BranchRow) {
@@ -57,21 +40,22 @@ export class WrittenMeanwhile extends StrataError {
  */
 export async function switchContents(
   parts: MergeParts,
-  replacement: Replacement,
+  plan: Plan,
   inspection: Inspection,
-  options: Switch,
+  job: Job,
+  backupName: string | undefined,
 ): Promise<BranchRow> {
   const { branches, endpoints, context } = parts;
   const { metadata, storage } = context;
-  const { branch, contents } = replacement;
+  const { branch, contents } = plan;
   const endpoint = { type: 'read_write', suspend_timeout_seconds: NEVER_SUSPEND } as const;
   using scope = branches.temporary.scope('fast_forward');
   const staged = await branches.createAt(contents, scope.reserve(), endpoint);
-  if (comesFromSeparateBranch(parts, replacement)) {
+  if (comesFromSeparateBranch(parts, plan)) {
     metadata.transaction(() => parts.catalog.isolate(staged.id, 'all', () => false));
   }
-  await options.job.step('copy');
-  const { counterparts, idsAhead } = await prepare(parts, replacement, inspection, staged, options);
+  await job.step('copy');
+  const { counterparts, idsAhead } = await prepare(parts, plan, inspection, staged);
   const writer = endpoints.records.writerOf(staged.id)!;
   await endpoints.lifecycle.suspendIf(writer.id, () => Promise.resolve(true));
   await storage.endWrites(staged.timeline_id);
@@ -86,24 +70,23 @@ export async function switchContents(
     await storage.endWrites(branch.timeline_id);
     await refusePrepared(parts, branch, await refuseWritten(parts, branch, inspection.head));
   };
-  await endpoints.catalogSync.switchData(options.job, [branches.refuseReplaced(branch)], check, () => {
-    exchangeHidden(parts, branch, staged.id, options.backupName, sharedUntilUs);
+  await endpoints.catalogSync.switchData(job, [branches.refuseReplaced(branch)], check, () => {
+    exchangeHidden(parts, branch, staged.id, backupName, sharedUntilUs);
     metadata.update('branches', branch.id, { ids_ahead: idsAhead, ids_apart: branch.ids_apart && idsAhead });
-    options.record({ end, counterparts });
+    plan.record({ previous: inspection.head, end, counterparts });
   });
   return metadata.byId('branches', staged.id)!;
 }
 
 async function prepare(
   parts: MergeParts,
-  replacement: Replacement,
+  plan: Plan,
   { head, own, incoming }: Inspection,
   staged: BranchRow,
-  { trustsPasswords }: Switch,
-): Promise<Pick<PreparedTimeline, 'counterparts'> & { readonly idsAhead: number }> {
+): Promise<Pick<FastForwardRecord, 'counterparts'> & { readonly idsAhead: number }> {
   const { catalog, context } = parts;
   const { metadata, computeAdmin, merger } = context;
-  const { branch, contents } = replacement;
+  const { branch, contents, isUndo } = plan;
   const owner = metadata.byId('branches', staged.parent_id)!;
   // `staged` is the internal branch whose data will replace the target's. Before starting its compute, save the names
   // of its roles that have LOGIN. The first start revokes LOGIN from roles without a password.
@@ -111,7 +94,7 @@ async function prepare(
   return parts.endpoints.lifecycle.withCompute(staged, async ({ id: endpointId }) => {
     const { roles } = await computeAdmin.catalog(endpointId);
     await parts.endpoints.catalogSync.look(branch.id);
-    await computeAdmin.applyCatalog(endpointId, ownPasswords(catalog.roles(branch.id), roles, logins, trustsPasswords));
+    await computeAdmin.applyCatalog(endpointId, ownPasswords(catalog.roles(branch.id), roles, logins, isUndo));
 
     const copiedAhead = sequenceOffsetAt(metadata, owner, contents.lsn);
     const isDisjoint = copiedAhead !== branch.ids_ahead || branch.ids_apart !== 0;
@@ -129,7 +112,7 @@ async function prepare(
         counterparts.push([database, null]);
         continue;
       }
-      const { base, history } = await replacement.baseOf(database);
+      const { base, history } = await plan.baseOf(database);
       const merge = {
         database,
         isTargetOfBase: history.isTargetOfBase,
@@ -157,17 +140,18 @@ async function prepare(
 /**
  * Returns the passwords and login roles to apply after a fast-forward. Roles that the target branch already had keep
  * their passwords and LOGIN. A role that comes from the source branch loses its password. The exception is a password
- * whose hash a role of the target also has, as after a rename.
+ * whose hash a role of the target also has, as after a rename. An undo keeps all passwords, because it brings back the
+ * branch's own earlier data.
  */
 function ownPasswords(
   own: readonly RoleRow[],
   incoming: readonly ClusterRole[],
   incomingLogins: ReadonlySet<string>,
-  trustsPasswords: boolean,
+  isUndo: boolean,
 ): CatalogSpec {
   const wanted = incoming.map((role) => {
     const retained = own.find(({ name }) => name === role.name);
-    const isTrusted = trustsPasswords || own.some((each) => each.scram_verifier === role.scramVerifier);
+    const isTrusted = isUndo || own.some((each) => each.scram_verifier === role.scramVerifier);
     return {
       role,
       scramVerifier: retained?.scram_verifier ?? (isTrusted ? role.scramVerifier : ''),

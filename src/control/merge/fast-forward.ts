@@ -8,8 +8,8 @@ import { StrataError } from '../../base/errors.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
 import { type FastForward, markUndone, type MergedPair, recordFastForward } from '../branches/merge-records.ts';
 import { compareObjects } from '../diff/branch-objects.ts';
-import { hasTransactionEnded, inspect, type Inspection, pointOf, type Replacement } from './fast-forward-check.ts';
-import { type PreparedTimeline, switchContents, WrittenMeanwhile } from './fast-forward-switch.ts';
+import { hasTransactionEnded, inspect, type Inspection, pointOf, type Plan } from './fast-forward-check.ts';
+import { switchContents, WrittenMeanwhile } from './fast-forward-switch.ts';
 import { findBase, lastRetained } from './merge-base.ts';
 import { headOf, isIn, MergeGraph } from './merge-graph.ts';
 import type { BranchMerge, MergedDatabase, MergeParts, MergeTerms } from './merge-parts.ts';
@@ -25,16 +25,6 @@ const ATTEMPTS = 3;
 /** The kinds of schema objects whose removal by a fast-forward gets a warning. Other kinds hold no data. */
 const DATA_KINDS: ReadonlySet<string> = new Set(['table', 'column', 'materialized_view', 'sequence']);
 
-interface Plan extends Replacement {
-  readonly isUndo: boolean;
-  /**
-   * Text for the error message if the fast-forward is rejected. `what` is the start of the message. `nextStep` is
-   * advice that is appended if the cause is that the target branch has changes of its own.
-   */
-  readonly refusal: readonly [what: string, nextStep: string];
-  record(inspection: Inspection, prepared: PreparedTimeline): void;
-}
-
 export async function fastForward(parts: MergeParts, pair: MergedPair, options: MergeTerms): Promise<BranchMerge> {
   refuseOptions(options, 'a fast-forward');
   const plan = await planOf(parts, pair);
@@ -43,7 +33,8 @@ export async function fastForward(parts: MergeParts, pair: MergedPair, options: 
 
 export async function canFastForward(parts: MergeParts, pair: MergedPair): Promise<boolean> {
   try {
-    return 'head' in (await inspect(parts, await planOf(parts, pair)));
+    await inspect(parts, await planOf(parts, pair));
+    return true;
   } catch (error) {
     parts.context.log.debug({ err: error, branchId: pair.branch.id }, 'a fast-forward is not possible');
     return false;
@@ -114,8 +105,7 @@ async function planOf({ context, branches, endpoints }: MergeParts, { source, br
     baseOf: (database) => findBase({ context, branches }, { source: branch, branch: source }, database),
     isUndo: false,
     refusal: [what, `merge ${branch.name} into ${source.name} first, or merge without a fast-forward`],
-    record: ({ head }, { end, counterparts }) =>
-      recordFastForward(metadata, { source: contents, previous: head, end, counterparts, mergedAt: now() }),
+    record: (switched) => recordFastForward(metadata, { ...switched, source: contents, mergedAt: now() }),
   };
 }
 
@@ -138,26 +128,18 @@ async function nothingToMerge(parts: MergeParts, pair: MergedPair, plan: Plan): 
 }
 
 async function replace(parts: MergeParts, pair: MergedPair, plan: Plan, options: MergeTerms): Promise<BranchMerge> {
-  const { branch, contents, refusal } = plan;
+  const { branch, contents } = plan;
   const { preserve_under_name: backupName } = options;
   parts.branches.refuseNameInUse(branch.project_id, backupName);
   for (let attempt = 1; ; attempt++) {
     const inspection = await inspect(parts, plan);
-    if (!('head' in inspection)) {
-      throw new StrataError('conflict', `${refusal[0]}: ${inspection.reason}; ${inspection.nextStep ?? refusal[1]}`);
-    }
     const lsns = { sourceLsn: contents.lsn, lsn: inspection.head.lsn };
     await rejectStalePreview(parts, pair, options, lsns);
     const databases = await describeDatabases(parts, plan, inspection);
     const notes = plan.isUndo ? [] : notesOnSource(parts, pair);
     if (options.preview === true) return { ...lsns, databases, fastForward: { notes } };
     try {
-      const backup = await switchContents(parts, plan, inspection, {
-        job: options.job!,
-        backupName,
-        trustsPasswords: plan.isUndo,
-        record: (prepared) => plan.record(inspection, prepared),
-      });
+      const backup = await switchContents(parts, plan, inspection, options.job!, backupName);
       notes.push(`the previous state of ${branch.name} is kept as branch ${backup.name}`);
       return { ...lsns, databases, fastForward: { notes, backupId: backup.id } };
     } catch (error) {
