@@ -205,9 +205,7 @@ export async function findSourceChange(
   if (sourceLsn < (await parts.context.storage.status(source.timeline_id)).oldestLsn) {
     return 'the review is older than the retention period';
   }
-  const since = { seen: formatLsn(sourceLsn), lsn, withSequences: true };
-  const change = await findChangeSince(parts, source, since, options.db_name);
-  return change && `branch ${source.name} has changed between ${since.seen} and ${formatLsn(lsn)} (${change})`;
+  return findChangeSince(parts, source, { seen: formatLsn(sourceLsn), lsn, withSequences: true }, options.db_name);
 }
 
 export function findRestored(

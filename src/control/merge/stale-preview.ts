@@ -22,13 +22,18 @@ export async function rejectStalePreview(
   { source_lsn: seenSource, lsn: seen, db_name: database, undo, isReviewed }: MergeTerms,
   { sourceLsn, lsn }: { readonly sourceLsn: Lsn; readonly lsn: Lsn },
 ): Promise<void> {
+  const rejectIfChanged = async (side: BranchRow, since: Since): Promise<void> => {
+    const change = await findChangeSince(parts, side, since, database);
+    if (change === undefined) return;
+    throw new BranchChangedError('conflict', `${change}, so nothing was merged: run the preview again`);
+  };
   if (seenSource !== undefined && undo !== true) {
-    await rejectIfChanged(parts, source, { seen: seenSource, lsn: sourceLsn, withSequences: isReviewed }, database);
+    await rejectIfChanged(source, { seen: seenSource, lsn: sourceLsn, withSequences: isReviewed });
   } else if (seenSource !== undefined && seenSource.toUpperCase() !== formatLsn(sourceLsn)) {
     const message = `the last merge is at ${formatLsn(sourceLsn)}, not at ${seenSource}, so nothing was undone`;
     throw new BranchChangedError('conflict', `${message}: run the preview again`);
   }
-  if (seen !== undefined) await rejectIfChanged(parts, branch, { seen, lsn }, database);
+  if (seen !== undefined) await rejectIfChanged(branch, { seen, lsn });
 }
 
 interface Since {
@@ -38,35 +43,21 @@ interface Since {
   readonly withSequences?: boolean | undefined;
 }
 
-async function rejectIfChanged(
-  parts: DiffParts,
-  branch: BranchRow,
-  since: Since,
-  database: string | undefined,
-): Promise<void> {
-  const change = await findChangeSince(parts, branch, since, database);
-  if (change === undefined) return;
-  throw new BranchChangedError(
-    'conflict',
-    `branch ${branch.name} has changed between ${since.seen} and ${formatLsn(since.lsn)} (${change}), ` +
-      'so nothing was merged: run the preview again',
-  );
-}
-
 /**
  * Describes one difference of the branch's rows or schemas between `seen` and `lsn`, or returns undefined if there is
  * none. Checks all databases if `database` is undefined.
  */
 export async function findChangeSince(
   parts: DiffParts,
-  { id: branchId, project_id: projectId }: BranchRow,
+  { id: branchId, project_id: projectId, name }: BranchRow,
   { seen, lsn, withSequences }: Since,
   database: string | undefined,
 ): Promise<string | undefined> {
   const seenLsn = (await parts.branches.points.find(parts.branches.ready(projectId, branchId), { lsn: seen })).lsn;
   if (seenLsn === lsn) return undefined;
   const points = { base: { branchId, lsn: seen }, changed: { branchId, lsn: formatLsn(lsn) } };
-  return findChange(parts, projectId, points, database, [], withSequences);
+  const change = await findChange(parts, projectId, points, database, [], withSequences);
+  return change && `branch ${name} has changed between ${seen} and ${formatLsn(lsn)} (${change})`;
 }
 
 /**
