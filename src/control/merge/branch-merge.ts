@@ -35,7 +35,7 @@ import { mergedReverts, repetitionOf } from './earlier-reverts.ts';
 import { canFastForward, fastForward, undoFastForward } from './fast-forward.ts';
 import { findBase, type History } from './merge-base.ts';
 import { MergeGraph } from './merge-graph.ts';
-import type { BranchMerge, MergeParts, MergeTerms } from './merge-parts.ts';
+import type { BranchMerge, MergedDatabase, MergeParts, MergeTerms } from './merge-parts.ts';
 import { changeStatus } from './request-records.ts';
 import { BranchChangedError, rejectStalePreview } from './stale-preview.ts';
 import { mergeAfterRehearsal } from './rehearsal.ts';
@@ -289,8 +289,9 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
       reverted: ranges?.map((range) => revertedBy(outcomes, range, pick !== undefined)) ?? reverts,
       ...(undone === undefined ? {} : { undoneLsns: undone.map(({ after_lsn: after }) => after) }),
     });
-    const verify = async (outcomes: readonly MergeOutcome[]) =>
-      approval?.verify(outcomes.map((outcome, at) => ({ ...outcome, database: merges[at]!.database })));
+    const baseLsns = compared.flatMap(({ group, compared: { baseLsn } }) => group.map(() => baseLsn));
+    const databasesOf = (outcomes: readonly MergeOutcome[]): MergedDatabase[] =>
+      outcomes.map((outcome, at) => ({ ...outcome, database: merges[at]!.database, baseLsn: baseLsns[at]! }));
     const storeRecord = job && (await recordBeforeLocks(storage));
     let startedXid: string | undefined;
     const end: MergeEnd = {
@@ -298,7 +299,7 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
       maxWaitMs: options.max_wait_ms,
       signal: job?.signal,
       willCommit: async (xid, all, commitsLsn) => {
-        await verify(all);
+        await approval?.verify(databasesOf(all));
         refuseRestored(parts, pair);
         metadata.transaction(() => {
           job?.commit();
@@ -318,7 +319,7 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
     const run = (some: typeof merges) => runOn(held, some, end);
     const preview = async (some: typeof merges) => {
       const rehearsed = await withCopy((copy) => runOn(copy, some, { ...end, isPreview: true }), isRolledBack);
-      await verify(rehearsed);
+      await approval?.verify(databasesOf(rehearsed));
       return rehearsed;
     };
     const triesAnySchema = end.maxWaitMs !== undefined || isSharded;
@@ -332,11 +333,7 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
         recordCommitted(metadata, record(outcomes), new Map(commits));
       });
     }
-    const baseLsns = compared.flatMap(({ group, compared: { baseLsn } }) => group.map(() => baseLsn));
-    const databases = outcomes.map((outcome, at) => ({
-      ...{ ...outcome, database: merges[at]!.database, baseLsn: baseLsns[at]! },
-    }));
-    return { databases, sourceLsn, lsn, resolutions: settled };
+    return { databases: databasesOf(outcomes), sourceLsn, lsn, resolutions: settled };
   });
 }
 

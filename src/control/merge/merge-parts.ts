@@ -46,7 +46,7 @@ export interface Approval {
   /** The reviewed conflict resolutions, by conflict ID. The merge uses them instead of the stored resolutions. */
   readonly resolutions: ReadonlyMap<string, Settlement>;
   /** Rejects if the merge must not commit. Called after a rehearsal on a copy of the target, and before the commit. */
-  verify(outcomes: readonly (MergeOutcome & { readonly database: string })[]): Promise<void>;
+  verify(outcomes: readonly MergedDatabase[]): Promise<void>;
 }
 
 export interface BranchMerge {

@@ -10,16 +10,15 @@
 import { hash } from 'node:crypto';
 import { ON_SHARDS } from '../../api/access/branch-rules.ts';
 import type { MergeOutcome, Settlement } from '../../api/row-comparison.ts';
-import type { ApprovalOptions, ReviewOptions } from '../../api/v2/merges.ts';
+import type { ApprovalOptions, ReviewAnswer, ReviewOptions } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import { isStrict } from '../access/restriction.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
-import type { Metadata } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
 import { countConflicts, mergeBranch } from './branch-merge.ts';
 import { hasTransactionEnded } from './fast-forward-check.ts';
-import type { Approval, BranchMerge, MergeParts } from './merge-parts.ts';
+import type { Approval, BranchMerge, MergedDatabase, MergeParts } from './merge-parts.ts';
 import type { MergeRequests } from './merge-requests.ts';
 import type { MergeRequestRow } from './request-records.ts';
 import { rejectsScripts } from './scripts/attachments.ts';
@@ -46,13 +45,16 @@ export interface ReviewBasis {
   readonly sourceLsn: Lsn;
   readonly timelineId: string;
   readonly options: Pick<ReviewOptions, 'db_name' | 'prefer' | 'rules' | 'default_rules'>;
+  /** The messages of the `unverified` warnings. Absent in the reviews of earlier releases. */
+  readonly unverified?: readonly string[];
 }
+
+/** The fields of a review's response with which the request can be approved. */
+export type Approvable = Pick<ReviewAnswer, 'review_id' | 'needs_confirmation'>;
 
 interface Review extends ReviewBasis {
   readonly resolutions: readonly (readonly [conflictId: string, Settlement])[];
   readonly digest: string;
-  /** The messages of the `unverified` warnings. Absent in the reviews of earlier releases. */
-  readonly unverified?: readonly string[];
 }
 
 /**
@@ -74,7 +76,7 @@ export async function reviewRequest(
   request: MergeRequestRow,
   { resolve, ...asked }: ReviewOptions,
   resolver: string,
-): Promise<{ readonly merge: BranchMerge; readonly reviewId?: string; readonly needsConfirmation?: boolean }> {
+): Promise<{ readonly merge: BranchMerge; readonly approvable?: Approvable }> {
   parts.mergeRequests.requireOpen(request);
   const { source, branch } = pairOf(parts, request);
   const terms = { ...asked, source_branch_id: source.id, settle: resolve, resolver, preview: true, isReviewed: true };
@@ -90,9 +92,7 @@ export async function reviewRequest(
     unverified: unverifiedIn(merge.databases),
     revision: request.revision,
   };
-  parts.mergeRequests.requireUnchanged(request);
-  const needsConfirmation = mustConfirm(parts, request, review);
-  return { merge, needsConfirmation, reviewId: storeReview(parts.context.metadata, review, parts.context.now()) };
+  return { merge, approvable: storeReview(parts, request, review) };
 }
 
 /**
@@ -110,8 +110,7 @@ export function approveRequest(
     const next = 'use --max-wait (max_wait_ms) instead of --lock-timeout (lock_timeout_ms)';
     throw new StrataError('bad-request', `merge request ${request.number} has no script: ${next}`);
   }
-  const review = loadReview(parts, request, reviewId) as Review;
-  if (isConfirmed !== true) rejectUnconfirmed(parts, request, review);
+  const review = loadReview(parts, request, reviewId, isConfirmed) as Review;
   return parts.mergeRequests.whileMerging(request, by, async () => {
     for (let attempt = 1; ; attempt++) {
       const result = await tryToApply(parts, request, review, options);
@@ -126,18 +125,7 @@ export function approveRequest(
   });
 }
 
-type Doubts = Pick<Review, 'unverified'>;
-
-export function rejectUnconfirmed(parts: ReviewParts, request: MergeRequestRow, review: Doubts): void {
-  if (!mustConfirm(parts, request, review)) return;
-  const problem = `Strata cannot verify these changes of merge request ${request.number}:`;
-  const script = request.script === null ? 'a script' : 'a corrected script';
-  const other = rejectsScripts(parts.context.metadata, pairOf(parts, request)) ? ON_SHARDS : `ask for ${script}`;
-  const next = `check them and approve with --confirm-unverified (confirm_unverified), or ${other}`;
-  throw new StrataError('conflict', [problem, ...review.unverified!, next].join('\n'));
-}
-
-export function mustConfirm({ context }: ReviewParts, request: MergeRequestRow, { unverified = [] }: Doubts): boolean {
+function mustConfirm({ context }: ReviewParts, request: MergeRequestRow, { unverified = [] }: ReviewBasis): boolean {
   return unverified.length > 0 && isStrict(context.metadata, request.project_id);
 }
 
@@ -146,13 +134,22 @@ function unverifiedIn(outcomes: readonly MergeOutcome[]): string[] {
   return all.flatMap(({ kind, message }) => (kind === 'unverified' ? message : []));
 }
 
-/** Returns a review that can still be approved, or throws `conflict`. */
-export function loadReview(parts: ReviewParts, request: MergeRequestRow, reviewId: string): ReviewBasis {
+/** Returns a review that can be approved. Throws `conflict` if it is void, or needs a confirmation that is missing. */
+export function loadReview(parts: ReviewParts, request: MergeRequestRow, id: string, isConfirmed = false): ReviewBasis {
+  const { metadata } = parts.context;
   parts.mergeRequests.requireUnchanged(request);
-  const stored = parts.context.metadata.byId('merge_reviews', reviewId);
-  if (stored?.request_id === request.id) return JSON.parse(stored.review) as ReviewBasis;
-  const problem = `review ${reviewId} of merge request ${request.number} does not exist or is void`;
-  throw new StrataError('conflict', `${problem}: review the request again`);
+  const stored = metadata.byId('merge_reviews', id);
+  if (stored?.request_id !== request.id) {
+    const problem = `review ${id} of merge request ${request.number} does not exist or is void`;
+    throw new StrataError('conflict', `${problem}: review the request again`);
+  }
+  const review = JSON.parse(stored.review) as ReviewBasis;
+  if (isConfirmed || !mustConfirm(parts, request, review)) return review;
+  const problem = `Strata cannot verify these changes of merge request ${request.number}:`;
+  const script = request.script === null ? 'a script' : 'a corrected script';
+  const other = rejectsScripts(metadata, pairOf(parts, request)) ? ON_SHARDS : `ask for ${script}`;
+  const next = `check them and approve with --confirm-unverified (confirm_unverified), or ${other}`;
+  throw new StrataError('conflict', [problem, ...review.unverified!, next].join('\n'));
 }
 
 async function tryToApply(
@@ -170,7 +167,7 @@ async function tryToApply(
   if (sourceChange !== undefined) return new Interruption(sourceChange);
 
   const different = new Interruption(`${branch.name} has changed, and the merge now differs from the reviewed one`);
-  const findInterruption = async (outcomes: readonly NamedOutcome[]): Promise<Interruption | undefined> => {
+  const findInterruption = async (outcomes: readonly MergedDatabase[]): Promise<Interruption | undefined> => {
     const isWritten = await hasTransactionEnded(storage, compared, await storage.headLsn(compared.timelineId));
     if (isWritten) return new Interruption();
     return findRestored(parts, request, review) ?? (digestOf(outcomes) === review.digest ? undefined : different);
@@ -224,14 +221,12 @@ export function pairOf({ branches }: ReviewParts, request: MergeRequestRow): Mer
   return { source: branches.ready(projectId, sourceId), branch: branches.ready(projectId, branchId) };
 }
 
-type NamedOutcome = Parameters<Approval['verify']>[0][number];
-
 /**
  * Hashes the change that a merge makes: its statements, the objects that they drop, the rows and columns that it
  * writes, the target's values that resolutions overwrite, and the sequences. Values that a rule computes from the
  * target's current data are not included, so a counter with the `sum` rule can keep changing.
  */
-function digestOf(outcomes: readonly NamedOutcome[]): string {
+function digestOf(outcomes: readonly MergedDatabase[]): string {
   const changes = outcomes.map(({ database, isLeftOut, statements, tables, overwritten, sequences, warnings }) => ({
     ...{ database, isLeftOut, statements, overwritten, sequences, drops: dropsIn(warnings) },
     tables: tables
@@ -253,14 +248,17 @@ function dropsIn(warnings: MergeOutcome['warnings'] = []): string[] {
   return warnings.flatMap(({ kind, message }) => (kind === 'drop' ? message.replace(/ \(about \S+ rows\)/, '') : []));
 }
 
-export function storeReview(metadata: Metadata, review: ReviewBasis, nowMs: number): string {
+/** Throws `conflict` if the request has changed during the review. */
+export function storeReview(parts: ReviewParts, request: MergeRequestRow, review: ReviewBasis): Approvable {
+  const { metadata, now } = parts.context;
+  parts.mergeRequests.requireUnchanged(request);
   const text = JSON.stringify(review);
   const id = hash('sha256', text).slice(0, 16);
   metadata.transaction(() => {
     const others = db.selectFrom('merge_reviews').select('id').where('request_id', '=', review.requestId);
     const older = metadata.all(others.where('id', '<>', id).orderBy('created_at', 'desc')).slice(REVIEWS_MAX - 1);
     metadata.run(db.deleteFrom('merge_reviews').where('id', 'in', [id, ...older.map((each) => each.id)]));
-    metadata.insert('merge_reviews', { id, request_id: review.requestId, review: text, created_at: nowMs });
+    metadata.insert('merge_reviews', { id, request_id: review.requestId, review: text, created_at: now() });
   });
-  return id;
+  return { ...(mustConfirm(parts, request, review) && { needs_confirmation: true }), review_id: id };
 }

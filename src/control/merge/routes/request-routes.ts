@@ -10,7 +10,7 @@ import { requireAllowed } from '../../core/branch-traits.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
 import { reviewProposedRules } from '../../masks/proposed-rules.ts';
 import { isSameRequester, type Requester } from '../merge-requests.ts';
-import { approveRequest, mustConfirm, pairOf, reviewRequest } from '../merge-reviews.ts';
+import { approveRequest, pairOf, reviewRequest } from '../merge-reviews.ts';
 import type { MergeRequestRow } from '../request-records.ts';
 import { approveScript, reviewScript } from '../scripts/script-reviews.ts';
 import type { BranchRow, Metadata } from '../../metadata/metadata.ts';
@@ -88,22 +88,15 @@ export function registerMergeRequests(api: ApiScope): void {
     const resolver = resolverOf(asked.access);
     const onRules = await reviewProposedRules(control, row);
     if (row.script !== null) {
-      const {
-        report: rehearsal,
-        reviewId,
-        notes,
-        ...result
-      } = await reviewScript(control, row, { ...options, resolver }, signal);
-      const answer = { ...scriptAnswer(control, result), rehearsal, notes: [...notes, ...onRules] };
+      const result = await reviewScript(control, row, { ...options, resolver }, signal);
+      const answer = { ...scriptAnswer(control, result), rehearsal: result.report };
       const about = { kind: 'unverified', db_name: shown.merge_request.script!.db_name } as const;
       const warnings = result.unverified.map((message) => ({ ...about, message }));
-      const confirmation = reviewId !== undefined && mustConfirm(control, row, result) && { needs_confirmation: true };
-      return { ...answer, ...shown, ...confirmation, warnings, review_id: reviewId };
+      return { ...answer, ...shown, ...result.approvable, notes: [...result.notes, ...onRules], warnings };
     }
-    const { merge, reviewId, needsConfirmation } = await reviewRequest(control, row, options, resolver);
+    const { merge, approvable } = await reviewRequest(control, row, options, resolver);
     const answer = mergeAnswer(control, merge, { ...options, settle: options.resolve });
-    const confirmation = needsConfirmation === true && { needs_confirmation: true };
-    return { ...answer, ...shown, ...confirmation, notes: [...answer.notes, ...onRules], review_id: reviewId };
+    return { ...answer, ...shown, ...approvable, notes: [...answer.notes, ...onRules] };
   });
   serve('POST /projects/:project/merge_requests/:request/approve', async (asked) => {
     const [row, by] = [find(asked), requesterOf(asked.access).requester_name];

@@ -15,11 +15,11 @@ import { vacuumAfterUse } from '../../scaling/temporary-vacuum.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
 import { withBackup } from '../branch-merge.ts';
 import {
+  type Approvable,
   findRestored,
   findSourceChange,
   loadReview,
   pairOf,
-  rejectUnconfirmed,
   type ReviewBasis,
   type ReviewParts,
   storeReview,
@@ -30,7 +30,7 @@ import { findMaskedValues, leavesMaskedCopy } from './masked-values.ts';
 import { finishIfApplied, jobOf, markApproved, partialRunOf, runOf, scriptOf, updateRun } from './script-records.ts';
 import { rehearse, type Rehearsed } from './script-rehearsal.ts';
 
-export interface ScriptReview extends ReviewBasis, Pick<Rehearsed, 'digests' | 'unverified' | 'baseLsn' | 'lsn'> {
+export interface ScriptReview extends ReviewBasis, Pick<Rehearsed, 'digests' | 'baseLsn' | 'lsn'> {
   readonly steps: readonly ScriptStep[];
   readonly skippedCount: number;
   readonly isFollowed: boolean;
@@ -45,8 +45,8 @@ export async function reviewScript(
   request: MergeRequestRow,
   { resolver, ...options }: ReviewOptions & { readonly resolver: string },
   signal: AbortSignal,
-): Promise<Rehearsed & { readonly reviewId?: string }> {
-  const { metadata, now } = parts.context;
+): Promise<Rehearsed & { readonly approvable?: Approvable }> {
+  const { metadata } = parts.context;
   parts.mergeRequests.requireUnchanged(request);
   const { source, branch } = pairOf(parts, request);
   checkScriptTarget(metadata, { source, branch });
@@ -79,8 +79,7 @@ export async function reviewScript(
     ...{ sourceTimelineId: source.timeline_id, sourceLsn, timelineId: branch.timeline_id, lsn, baseLsn },
     ...{ steps: report.steps, skippedCount, digests, unverified, isFollowed: branch.follow_method !== null },
   };
-  parts.mergeRequests.requireUnchanged(request);
-  return { ...rehearsed, unverified, reviewId: storeReview(metadata, review, now()) };
+  return { ...rehearsed, unverified, approvable: storeReview(parts, request, review) };
 }
 
 /** Throws `conflict` if the script fails. That error has no text from the target, which only the request keeps. */
@@ -96,8 +95,7 @@ export async function approveScript(
     const next = 'use --lock-timeout (lock_timeout_ms) instead of --max-wait (max_wait_ms)';
     throw new StrataError('bad-request', `a script holds its locks until it commits: ${next}`);
   }
-  const review = loadReview(parts, request, options.review_id) as ScriptReview;
-  if (options.confirm_unverified !== true) rejectUnconfirmed(parts, request, review);
+  const review = loadReview(parts, request, options.review_id, options.confirm_unverified) as ScriptReview;
   let operationId: string | undefined;
   const check = async (): Promise<void> => {
     const reason = await findVoidReason(parts, request, review);
@@ -214,7 +212,7 @@ async function findVoidReason(parts: ReviewParts, request: MergeRequestRow, revi
   const { source, branch } = pairOf(parts, request);
   checkScriptTarget(metadata, { source, branch });
   if (review.progress !== progressOf(request)) return 'another approval has run a part of the script';
-  if (findEarlierRuns(parts, request, branch).some((warning) => !review.unverified.includes(warning))) {
+  if (findEarlierRuns(parts, request, branch).some((warning) => !review.unverified?.includes(warning))) {
     return 'another merge request has run this script since the review';
   }
   if (review.isFollowed !== (branch.follow_method !== null)) return `${branch.name} is no longer a followed branch`;
