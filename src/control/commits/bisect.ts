@@ -10,8 +10,8 @@ import type { BranchRow } from '../metadata/metadata.ts';
 import { listedAnswer } from './commit-answers.ts';
 import { formatCommitId } from './commit-ids.ts';
 import { databaseOf, replacementNotes, wholeHistory } from './history-parts.ts';
-import { summarize } from './list-commits.ts';
-import { boundedHistory, resolveCommit, stateAt, statesAround } from './resolve-commits.ts';
+import { resolveSummarized } from './list-commits.ts';
+import { boundedHistory, stateAt, statesAround } from './resolve-commits.ts';
 
 /** A commit after which the condition is true, and the result just before it. */
 interface Finding {
@@ -43,7 +43,7 @@ export async function bisect(
     const run = (id: string) => computeAdmin.testCondition(id, database, query.sql, signal);
     return parts.pastBranches.withCompute(keeper.project_id, stateAt(keeper, lsn), run);
   };
-  const statesOf = (commit: Commit) => statesAround(metadata, keeper, commit);
+  const statesOf = (commit: Commit) => statesAround(metadata, commit);
 
   /** The condition is true after `found`. It is false at `low`, provided that `before` is set. */
   const narrow = async (low: Lsn, found: Commit, before?: ConditionResult): Promise<Finding> => {
@@ -89,17 +89,17 @@ export async function bisect(
     throw new StrataError('bad-request', [problem, ...replacementNotes(parts, keeper, query.since)].join('; '));
   }
   const { failure } = found.before;
-  const kept = await resolveCommit(parts, branch, formatCommitId(found.commit.timelineId, found.commit.lsn));
-  const commit = await summarize(parts, kept.keeper, kept.commit, signal);
-  const notes = replacementNotes(parts, keeper, undefined, commit);
+  const id = formatCommitId(found.commit.timelineId, found.commit.lsn);
+  const kept = await resolveSummarized(parts, branch, id, signal);
+  const notes = replacementNotes(parts, keeper, undefined, kept.commit);
   if (failure !== undefined) {
     notes.push(`before this commit, the condition failed: ${failure}`, `if it became true again later, ${next}`);
   }
   if (end.sequence !== undefined) {
     notes.push(`sequence ${end.sequence} does not change with commits, so another transaction may be the cause`);
   }
-  if (!('tables' in commit)) notes.push(UNLISTED);
-  return { commit: listedAnswer(metadata, branch, { commit, keeper: kept.keeper }), tested_states: testCount, notes };
+  if (!('tables' in kept.commit)) notes.push(UNLISTED);
+  return { commit: listedAnswer(metadata, branch, kept), tested_states: testCount, notes };
 }
 
 /** Returns the backup branch that has the branch's state at a time, if a restore has replaced it. */

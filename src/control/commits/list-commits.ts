@@ -19,7 +19,7 @@ import type { BranchRow } from '../metadata/metadata.ts';
 import { type FoundCommit, listedAnswer, newestFirst } from './commit-answers.ts';
 import { formatCommitId } from './commit-ids.ts';
 import { type HistorySource, rangeOf, replacementNotes, timeOf } from './history-parts.ts';
-import { boundedHistory, resolveCommit } from './resolve-commits.ts';
+import { boundedHistory, resolveCommit, stateAt } from './resolve-commits.ts';
 
 const DEFAULT_LIMIT = 50;
 const INTERVAL_COUNT = 60;
@@ -102,16 +102,15 @@ export async function showCommit(
   query: CommitQuery,
   signal: AbortSignal,
 ): Promise<CommitDifference> {
-  const { keeper, before, after, ...found } = await resolveCommit(parts, branch, id);
-  const { commits, incomplete } = await listOne(parts, keeper, found.commit, signal);
-  const commit = listedAnswer(parts.context.metadata, branch, { commit: commits[0] ?? found.commit, keeper });
-  const points = { base: before, changed: after };
+  const found = await resolveSummarized(parts, branch, id, signal);
+  const commit = listedAnswer(parts.context.metadata, branch, found);
+  const points = { base: stateAt(found.keeper, found.beforeLsn), changed: stateAt(found.keeper, found.afterLsn) };
   const rows = await readRowDifference(parts, branch.project_id, points, {
     ...{ table: query.table, signal, valueLength: Number(query.value_length ?? Infinity) },
     shownRows: Math.min(Number(query.rows ?? 0), SHOWN_ROWS_MAX),
   });
   // Reading two whole schemas is slow, so skip it for a commit that is known to have changed only rows.
-  if (commit.tables.length > 0 && commit.schema_changes.length + incomplete.length === 0) return { commit, rows };
+  if (commit.tables.length > 0 && commit.schema_changes.length === 0 && found.isComplete) return { commit, rows };
   const schema = await compareObjects(parts, branch.project_id, points, undefined);
   // A diff does not see a dropped database, because it has become invalid before the commit.
   const dropped = commit.schema_changes
@@ -128,19 +127,13 @@ export async function showCommit(
   };
 }
 
-/** Adds a commit's tables and schema changes, if it has any. */
-export async function summarize(
-  source: HistorySource,
-  keeper: BranchRow,
-  commit: Commit,
-  signal: AbortSignal,
-): Promise<Commit | SummarizedCommit> {
-  return (await listOne(source, keeper, commit, signal)).commits[0] ?? commit;
-}
-
-function listOne({ context }: HistorySource, keeper: BranchRow, { lsn }: Commit, signal: AbortSignal) {
-  const range = { timelineId: keeper.timeline_id, fromLsn: lsn - 1, toLsn: lsn };
-  return context.storage.commits.listCommits({ ...range, order: 'newest', limit: 1, rowsMin: 0 }, signal);
+/** Like `resolveCommit`, but adds the commit's tables and schema changes, if it has any. */
+export async function resolveSummarized(source: HistorySource, branch: BranchRow, id: string, signal: AbortSignal) {
+  const { commit, ...range } = await resolveCommit(source, branch, id);
+  const only = { timelineId: range.keeper.timeline_id, fromLsn: commit.lsn - 1, toLsn: commit.lsn };
+  const request = { ...only, order: 'newest', limit: 1, rowsMin: 0 } as const;
+  const { commits, incomplete } = await source.context.storage.commits.listCommits(request, signal);
+  return { ...range, commit: commits[0] ?? commit, isComplete: incomplete.length === 0 };
 }
 
 export function notInHistory(branch: BranchRow, database: string | undefined, table: string | undefined): StrataError {

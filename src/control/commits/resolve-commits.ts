@@ -25,13 +25,8 @@ export interface CommitRange {
    * The branch whose history has the commits: the requested branch or, if a restore has undone them, its backup branch.
    */
   readonly keeper: BranchRow;
-  /** The timeline of `keeper`. The commits can be in its ancestors. */
-  readonly timelineId: string;
   readonly beforeLsn: Lsn;
   readonly afterLsn: Lsn;
-  /** The two states, for `PastBranches.use` and `withComparedBranches`. */
-  readonly before: PointOfBranch;
-  readonly after: PointOfBranch;
   /**
    * For a commit ID: true if the entry may have several commits of a followed source, or a new copy of a table, or if
    * it is a refresh of a masked branch. For a time range: true if such an entry may cross one of its ends.
@@ -53,7 +48,7 @@ export async function resolveCommit(
   id: string,
 ): Promise<CommitRange & { readonly commit: Commit }> {
   const { part, commit } = await locate(source, await wholeHistory(source, branch), id);
-  return { ...statesAround(source.context.metadata, part.keeper, commit), commit };
+  return { keeper: part.keeper, ...statesAround(source.context.metadata, commit), commit };
 }
 
 /**
@@ -83,7 +78,7 @@ export async function resolveTimeRange(
   // A restore to a later point has kept these commits.
   const isKept =
     part === current || (first.lsn >= current.fromLsn && afterLsn <= (await commonLsn(source, part, current)));
-  return rangeOf(isKept ? branch : keeper, first.lsn, afterLsn, isMixed);
+  return { keeper: isKept ? branch : keeper, beforeLsn: first.lsn, afterLsn, isMixed };
 }
 
 /** Returns the parts of the history that lie within the bounds. A part can be empty. */
@@ -109,10 +104,11 @@ export async function boundedHistory(
 }
 
 /** A refresh of a masked branch has several commits, but no state between them can be read. */
-export function statesAround(metadata: Metadata, keeper: BranchRow, commit: Commit): CommitRange {
+export function statesAround(metadata: Metadata, commit: Commit): Omit<CommitRange, 'keeper'> {
+  const { beforeLsn, lsn: afterLsn, source } = commit;
   const refresh = refreshWith(metadata, commit);
-  if (refresh !== undefined) return rangeOf(keeper, refresh.from_lsn, refresh.to_lsn ?? refresh.from_lsn, true);
-  return rangeOf(keeper, commit.beforeLsn, commit.lsn, commit.source !== undefined && isMixed(commit.source));
+  if (refresh === undefined) return { beforeLsn, afterLsn, isMixed: source !== undefined && isMixed(source) };
+  return { beforeLsn: refresh.from_lsn, afterLsn: refresh.to_lsn ?? refresh.from_lsn, isMixed: true };
 }
 
 /** Returns false only if the entry is known to be one commit of the source, or only a change of the schema. */
@@ -157,9 +153,4 @@ function timesOf({ since, until }: TimeBounds): readonly [sinceUs: number | unde
   const [sinceUs, untilUs] = [since, until].map((text) => (text === undefined ? undefined : readTime(text).timeUs));
   if (sinceUs === undefined || untilUs === undefined || sinceUs <= untilUs) return [sinceUs, untilUs];
   throw new StrataError('bad-request', `the range from ${since} to ${until} ends before it starts: swap the times`);
-}
-
-function rangeOf(keeper: BranchRow, beforeLsn: Lsn, afterLsn: Lsn, isMixed: boolean): CommitRange {
-  const states = { before: stateAt(keeper, beforeLsn), after: stateAt(keeper, afterLsn) };
-  return { keeper, timelineId: keeper.timeline_id, beforeLsn, afterLsn, ...states, isMixed };
 }

@@ -83,7 +83,7 @@ class RowSearch {
     let [later, newer, missCount] = [this.table, undefined as Required<Omit<Step, 'older'>> | undefined, 0];
     let hasLaterTable = true;
     let existedAtStart: boolean | undefined;
-    for (let { toLsn } = part; ; toLsn = statesAround(this.#parts.context.metadata, keeper, newer.commit).beforeLsn) {
+    for (let { toLsn } = part; ; toLsn = statesAround(this.#parts.context.metadata, newer.commit).beforeLsn) {
       let found = await this.#find(part, toLsn, later);
       if (found.kind === 'no-table' && later === undefined && newer === undefined) {
         later = this.table = await this.#tableAfter(part);
@@ -137,7 +137,7 @@ class RowSearch {
       );
       if (!('isBeingDropped' in found) || lsn <= fromLsn) return found;
       const commit = await storage.commits.findCommit({ timelineId, fromLsn, toLsn: lsn - 1 }, this.#signal);
-      lsn = commit === undefined ? fromLsn : statesAround(metadata, keeper, commit).afterLsn;
+      lsn = commit === undefined ? fromLsn : statesAround(metadata, commit).afterLsn;
     }
     const problem = `database ${lookup.database} was being dropped during this range`;
     throw new StrataError('bad-request', `${problem}: specify an earlier time with --until`);
@@ -145,21 +145,21 @@ class RowSearch {
 
   /** Finds a table that has got the requested name only after the end of the part. It may have been dropped since. */
   async #tableAfter(part: HistoryPart): Promise<KeyedTable | undefined> {
-    const { keeper, timelineId, toLsn, headLsn } = part;
+    const { timelineId, toLsn, headLsn } = part;
     for (let lsn = headLsn; lsn > toLsn;) {
       const found = await this.#find(part, lsn);
       if ('table' in found) return found.table;
       const commit = await this.#lastRemoval({ timelineId, fromLsn: toLsn, toLsn: lsn }, undefined, found);
-      lsn = commit === undefined ? 0 : statesAround(this.#parts.context.metadata, keeper, commit).beforeLsn;
+      lsn = commit === undefined ? 0 : statesAround(this.#parts.context.metadata, commit).beforeLsn;
     }
     return undefined;
   }
 
   async #existsAtStart(part: HistoryPart, later: KeyedTable | undefined): Promise<boolean> {
-    const { keeper, timelineId, fromLsn } = part;
+    const { timelineId, fromLsn } = part;
     const { metadata, storage } = this.#parts.context;
     const commit = await storage.commits.findCommit({ timelineId, fromLsn: fromLsn - 1, toLsn: fromLsn }, this.#signal);
-    const lsn = commit === undefined ? fromLsn : statesAround(metadata, keeper, commit).afterLsn;
+    const lsn = commit === undefined ? fromLsn : statesAround(metadata, commit).afterLsn;
     return (await this.#find(part, lsn, later)).kind === 'row';
   }
 

@@ -23,6 +23,7 @@ import {
   type UndoableMerge,
   UNKNOWN_LSN,
 } from '../branches/merge-records.ts';
+import { stateAt } from '../commits/resolve-commits.ts';
 import { refusalsOf } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import { recordBeforeLocks } from '../core/record-ahead.ts';
@@ -490,11 +491,12 @@ async function revertingPoints(
   range: NonNullable<MergeTerms['reverted']>,
   options: MergeTerms,
 ): Promise<MergePoints[]> {
-  if (range.timelineId !== branch.timeline_id) {
+  if (range.keeper.timeline_id !== branch.timeline_id) {
     throw new StrataError('conflict', `branch ${branch.name} was restored meanwhile, so nothing was reverted`);
   }
   const isIsolated = branch.restricted === 1 || isIsolatedByKey(parts.context.metadata, branch);
-  const points = { base: { ...range.after, isIsolated }, changed: { ...range.before, isIsolated } };
+  const at = (lsn: Lsn) => ({ ...stateAt(branch, lsn), isIsolated });
+  const points = { base: at(range.afterLsn), changed: at(range.beforeLsn) };
   const repetition = await repetitionOf(parts, branch, range, options);
   return databases.map((database) => ({
     database,

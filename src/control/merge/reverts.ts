@@ -80,7 +80,7 @@ function recordingScript(metadata: Metadata, branch: BranchRow, range: CommitRan
 /** Returns the database of a commit, if the branch has several. */
 async function databaseOf({ catalog, context }: MergeParts, branch: BranchRow, range: CommitRange) {
   if (catalog.databases(branch.id).length < 2) return undefined;
-  const commits = { timelineId: range.timelineId, fromLsn: range.beforeLsn, toLsn: range.afterLsn };
+  const commits = { timelineId: range.keeper.timeline_id, fromLsn: range.beforeLsn, toLsn: range.afterLsn };
   const found = await context.storage.commits.listCommits({ ...commits, rowsMin: 0, order: 'newest', limit: 2 });
   return found.commits.length === 1 ? found.commits[0]!.database : undefined;
 }
