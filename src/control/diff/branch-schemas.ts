@@ -37,14 +37,13 @@ export function readTables(parts: DiffParts, projectId: string, wanted: SchemaOf
 export async function compareSchemas(
   parts: DiffParts,
   projectId: string,
-  base: SchemaOf,
-  changed: SchemaOf,
+  { base, changed }: { readonly base: PointOfBranch; readonly changed: PointOfBranch },
+  database: string,
   signal?: AbortSignal,
 ): Promise<string> {
-  const read = (wanted: SchemaOf): Promise<string> => readSchema(parts, projectId, wanted, signal);
+  const read = (point: PointOfBranch): Promise<string> => readSchema(parts, projectId, { ...point, database }, signal);
   const [before, after] = await Promise.all([base, changed].map(read));
   if (before === after) return '';
-  const { database } = changed;
   const diff = await new Promise<string | undefined>((callback) => {
     // With a callback, the diff library works in small steps and does not block the event loop.
     const options = { headerOptions: FILE_HEADERS_ONLY, timeout: COMPARE_TIMEOUT_MS, callback };

@@ -62,7 +62,7 @@ export async function writePatch(
     const writer = new PatchWriter(output, name);
     const childrenFirst = name !== 'new and changed';
     await compared.read({ databases: [asked.database], table: asked.table, childrenFirst }, writer);
-    await writer.end();
+    await writer.flush();
     return writer;
   };
   const notes: string[] = [];
@@ -118,7 +118,7 @@ class PatchWriter implements ComparisonReader {
   }
 
   async table(table: ComparedTable): Promise<void> {
-    await this.#flush();
+    await this.flush();
     this.#table = table;
     const notes = isOfObjects(table) ? [...table.notes, OBJECTS_LEFT_OUT] : table.notes;
     if (this.#pass === 'look') await this.#note(notes.map((note) => `${nameOf(table)}: ${note}`));
@@ -138,16 +138,12 @@ class PatchWriter implements ComparisonReader {
       const cells = change.kind === 'insert' ? change.after : keyOf(table, change.before);
       this.#rows.push(`(${cells.map(literal).join(', ')})`);
     }
-    if (this.#rows.length + this.#updates.length >= ROWS_MAX) await this.#flush();
+    if (this.#rows.length + this.#updates.length >= ROWS_MAX) await this.flush();
   }
 
   sequence({ schema, name, after }: Parameters<ComparisonReader['sequence']>[0]): void {
     const sequence = literal(quoteName(schema, name));
     this.sequences.push(`SELECT pg_catalog.setval(${sequence}, ${after.lastValue}, ${after.isCalled});\n`);
-  }
-
-  async end(): Promise<void> {
-    await this.#flush();
   }
 
   #look(table: ComparedTable, change: RowChange): void {
@@ -161,7 +157,7 @@ class PatchWriter implements ComparisonReader {
     }
   }
 
-  async #flush(): Promise<void> {
+  async flush(): Promise<void> {
     const table = this.#table;
     if (table === undefined) return;
     const rows = this.#rows.splice(0).join(',\n  ');

@@ -4,13 +4,12 @@
  * the branches that a session there may read (access/session-access.ts).
  */
 import type { SqlAnswer, SqlQuestion } from '../../api/control.ts';
-import type { NamedCells, TableDifference } from '../../api/v2/diffs.ts';
+import type { NamedCells, RowDifference, TableDifference } from '../../api/v2/diffs.ts';
 import { countRows } from '../../api/v2/client-helpers.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { decideForSession } from '../access/session-access.ts';
 import { countSessionDenial, recordSessionRead } from '../audit/session-audit.ts';
-import type { PointOfBranch } from '../history/past-branches.ts';
 import { db, lit } from '../metadata/query.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { beginningOf, type DiffParts } from './branch-rows.ts';
@@ -58,44 +57,25 @@ export async function answerQuestion(
   return parts.questions.run(own.project_id, async () => {
     signal.throwIfAborted();
     for (const read of new Set([branch, base ?? branch])) recordSessionRead(parts.context.audit, own, read, question);
-    const points = { branch, base: base === undefined ? beginningOf(branch) : { branchId: base.id } };
-    if (question.kind === 'schema') return schemaAnswer(parts, points, question, signal);
-    return rowsAnswer(parts, points, question, shownRows, signal).finally(() => {
+    const { kind, database, table } = question;
+    const points = { base: base ? { branchId: base.id } : beginningOf(branch), changed: { branchId: branch.id } };
+    if (kind === 'schema') {
+      const diff = await compareSchemas(parts, own.project_id, points, database, signal);
+      const lines = diff.split('\n').slice(0, -1);
+      return { rows: lines.map((line) => ({ line })), notes: [] };
+    }
+    const asked = { database, table: table ?? undefined, shownRows, signal };
+    const difference = await readRowDifference(parts, own.project_id, points, asked).finally(() => {
       // A branch may have received restricted rows meanwhile.
       for (const { id } of [branch, base ?? branch]) {
         if (metadata.byId('branches', id)?.restricted === 1) named(id);
       }
     });
+    return rowsAnswer(difference, kind, shownRows);
   });
 }
 
-interface AskedBranches {
-  readonly branch: BranchRow;
-  readonly base: PointOfBranch;
-}
-
-async function schemaAnswer(
-  parts: QuestionParts,
-  { branch, base }: AskedBranches,
-  { database }: SqlQuestion,
-  signal: AbortSignal,
-): Promise<SqlAnswer> {
-  const changed = { branchId: branch.id, database };
-  const diff = await compareSchemas(parts, branch.project_id, { ...base, database }, changed, signal);
-  const lines = diff.split('\n').slice(0, -1);
-  return { rows: lines.map((line) => ({ line })), notes: [] };
-}
-
-async function rowsAnswer(
-  parts: QuestionParts,
-  { branch, base }: AskedBranches,
-  { kind, database, table }: SqlQuestion,
-  shownRows: number,
-  signal: AbortSignal,
-): Promise<SqlAnswer> {
-  const points = { base, changed: { branchId: branch.id } };
-  const asked = { database, table: table ?? undefined, shownRows, signal };
-  const { databases } = await readRowDifference(parts, branch.project_id, points, asked);
+function rowsAnswer({ databases }: RowDifference, kind: SqlQuestion['kind'], shownRows: number): SqlAnswer {
   const tables = databases.flatMap((each) => each.tables);
   const notes = databases.flatMap((each) => each.notes);
   if (kind === 'tables') return { rows: tables.map(toCounts), notes };

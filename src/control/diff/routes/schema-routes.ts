@@ -18,10 +18,9 @@ export function registerSchemas({ serve, control }: ApiScope): void {
     if (baseId !== null) access.requireOnBranch('schema.read', params.project, baseId);
     const at = { lsn: query.base_lsn, timestamp: query.base_timestamp };
     const hasBase = baseId !== null || (at.lsn ?? at.timestamp) !== undefined;
-    const base = { database, ...(hasBase ? { branchId: baseId ?? branch.id, ...at } : beginningOf(branch)) };
-    return {
-      diff: await compareSchemas(control, params.project, base, { branchId: branch.id, database, lsn, timestamp }),
-    };
+    const base = hasBase ? { branchId: baseId ?? branch.id, ...at } : beginningOf(branch);
+    const changed = { branchId: branch.id, lsn, timestamp };
+    return { diff: await compareSchemas(control, params.project, { base, changed }, database) };
   });
 
   serve('GET /projects/:project/branches/:branch/compare_objects', ({ params, query, access }) => {
