@@ -3,16 +3,10 @@
  * were given new IDs.
  */
 import type { BranchPoint } from '../../api/control.ts';
-import type { EarlierTable } from '../../api/row-comparison.ts';
+import type { EarlierTable, RowMerge } from '../../api/row-comparison.ts';
 import { hasMerge, headOf, isIn, type Merge, type MergeGraph } from './merge-graph.ts';
 import { type MergedPair, rememberedOf } from '../branches/merge-records.ts';
 import type { MergeRow, Metadata } from '../metadata/metadata.ts';
-
-export interface EarlierMerges {
-  readonly isBaseUnsure: boolean;
-  readonly hasPartlyCome: boolean;
-  readonly earlier: readonly EarlierTable[];
-}
 
 export interface EarlierMerge extends Pick<EarlierTable, 'side' | 'isOfOthers' | 'isOfLater'> {
   readonly merge: Merge;
@@ -23,7 +17,7 @@ export function earlierMerges(
   graph: MergeGraph,
   pair: MergedPair,
   base: BranchPoint,
-): EarlierMerges {
+): Required<Pick<RowMerge, 'isBaseUnsure' | 'hasPartlyCome' | 'earlier'>> {
   const inBase = graph.contentsOf(base);
   const known = cherryPicksOf(graph, pair).filter(({ merge }) => merge.isRemembered && !graph.hasUndone(merge));
   const picks = known.filter(({ merge: { from, into } }) => !isIn(inBase, from) && !isIn(inBase, into));

@@ -2,11 +2,10 @@
  * Keeps the sequence ranges of two branches disjoint when one is merged into the other
  * (branches/disjoint-sequences.ts).
  */
-import type { Branches } from '../branches/branches.ts';
 import { allocateSequenceOffset } from '../branches/disjoint-sequences.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
-import type { ControlContext } from '../core/context.ts';
 import { db } from '../metadata/query.ts';
+import type { MergeParts } from './merge-parts.ts';
 
 /**
  * Returns how far the target's sequences are ahead of the source's. The unit is the fixed step by which the disjoint
@@ -17,10 +16,7 @@ import { db } from '../metadata/query.ts';
  * advanced past those of all other branches, so that they never reach the IDs of merged rows.
  */
 export async function sequenceStepsOf(
-  {
-    branches,
-    context: { metadata, storage, computeAdmin },
-  }: { readonly branches: Branches; readonly context: ControlContext },
+  { branches, context: { metadata, storage, computeAdmin } }: MergeParts,
   pair: MergedPair,
   endpointId: string | undefined,
 ): Promise<number | undefined> {

@@ -68,15 +68,11 @@ export function withOtherShards<T>(
     );
     return holdAll(awake, async (shards) => {
       const { first, end } = layout.shards[0]!;
-      const calls = new ShardCalls(parts, home, shards);
+      const { endAbandoned, ...calls } = shardCalls(parts, home, shards);
       try {
-        return await use({
-          ...{ database: layout.database.name, homeBuckets: { first, end } },
-          prepare: (change, name) => calls.prepare(change, name),
-          commit: (name, clockUs) => calls.commit(name, clockUs),
-        });
+        return await use({ database: layout.database.name, homeBuckets: { first, end }, ...calls });
       } finally {
-        await calls.endAbandoned();
+        await endAbandoned();
       }
     });
   });
@@ -87,26 +83,34 @@ interface AwakeShard {
   readonly endpointId: string;
 }
 
-class ShardCalls implements Pick<OtherShards, 'prepare' | 'commit'> {
-  readonly #parts: MergeParts;
-  readonly #home: BranchRow;
-  readonly #shards: readonly AwakeShard[];
+function shardCalls({ context, endpoints }: MergeParts, home: BranchRow, shards: readonly AwakeShard[]) {
+  const { merger, computeShards, log } = context;
   /** True if the shards may have prepared a transaction whose outcome the home shard has not reported. */
-  #isPending = false;
+  let isPending = false;
 
-  constructor(parts: MergeParts, home: BranchRow, shards: readonly AwakeShard[]) {
-    this.#parts = parts;
-    this.#home = home;
-    this.#shards = shards;
-  }
+  /** Never rejects, because the shard monitor or the shard's next start ends a transaction that stays prepared. */
+  const finishEach = async (finish: (endpointId: string) => Promise<unknown>): Promise<void> => {
+    isPending = false;
+    const finished = shards.map(({ endpointId }) =>
+      finish(endpointId).catch((error: unknown) =>
+        log.warn({ endpointId, err: error }, 'could not end a prepared merge'),
+      ),
+    );
+    await Promise.all(finished);
+  };
 
-  async prepare(...[change, name]: Parameters<OtherShards['prepare']>): Promise<ShardResult> {
-    const { merger } = this.#parts.context;
-    await this.endAbandoned();
-    this.#isPending = name !== undefined;
+  /** Ends the prepared transactions of a merge whose transaction on the home shard has ended, as that has decided. */
+  const endAbandoned = async (): Promise<void> => {
+    const { shardStarts } = endpoints.lifecycle;
+    if (isPending) await finishEach((endpointId) => shardStarts.finishPrepared(home, endpointId, 0));
+  };
+
+  const prepare: OtherShards['prepare'] = async (change, name) => {
+    await endAbandoned();
+    isPending = name !== undefined;
     const results = new Map<string, ShardResult>();
     await allDone(
-      this.#shards.map(async (shard) => {
+      shards.map(async (shard) => {
         const result = await merger.repeatMerge(shard.endpointId, change, name).catch((cause: unknown) => {
           const message = `nothing was merged, because shard ${shard.name} failed (${toStrataError(cause).message})`;
           throw new StrataError('unavailable', `${message}: try again`, { cause });
@@ -114,7 +118,7 @@ class ShardCalls implements Pick<OtherShards, 'prepare' | 'commit'> {
         results.set(shard.name, result);
       }),
     );
-    const conflicts = this.#shards.flatMap(({ name: shard }) =>
+    const conflicts = shards.flatMap(({ name: shard }) =>
       results.get(shard)!.conflicts.map((each) => ({ ...each, message: `on shard ${shard}: ${each.message}` })),
     );
     return {
@@ -122,28 +126,10 @@ class ShardCalls implements Pick<OtherShards, 'prepare' | 'commit'> {
       settledIds: [...results.values()].flatMap(({ settledIds }) => settledIds),
       clockUs: Math.max(0, ...Array.from(results.values(), ({ clockUs }) => clockUs)),
     };
-  }
+  };
 
-  async commit(name: string, clockUs: number): Promise<void> {
-    const { computeShards } = this.#parts.context;
-    await this.#finishEach((endpointId) => computeShards.finish(endpointId, name, 'commit', clockUs));
-  }
+  const commit: OtherShards['commit'] = (name, clockUs) =>
+    finishEach((endpointId) => computeShards.finish(endpointId, name, 'commit', clockUs));
 
-  /** Ends the prepared transactions of a merge whose transaction on the home shard has ended, as that has decided. */
-  async endAbandoned(): Promise<void> {
-    const { shardStarts } = this.#parts.endpoints.lifecycle;
-    if (this.#isPending) await this.#finishEach((endpointId) => shardStarts.finishPrepared(this.#home, endpointId, 0));
-  }
-
-  /** Never rejects, because the shard monitor or the shard's next start ends a transaction that stays prepared. */
-  async #finishEach(finish: (endpointId: string) => Promise<unknown>): Promise<void> {
-    const { log } = this.#parts.context;
-    this.#isPending = false;
-    const finished = this.#shards.map(({ endpointId }) =>
-      finish(endpointId).catch((error: unknown) =>
-        log.warn({ endpointId, err: error }, 'could not end a prepared merge'),
-      ),
-    );
-    await Promise.all(finished);
-  }
+  return { prepare, commit, endAbandoned };
 }
