@@ -39,7 +39,7 @@ export class DeletedBranches {
   /** Recovers a deleted branch. Its expiration is reset to its parent's, which is usually none. */
   recover(projectId: string, branchId: string): BranchRow {
     const { metadata, now } = this.#parts.context;
-    return metadata.transaction(() => {
+    metadata.transaction(() => {
       const row = this.#row(projectId, branchId);
       if (row === undefined || row.recoverable_until! <= now()) {
         const message = `there is no deleted branch ${branchId} that can be recovered in project ${projectId}`;
@@ -55,8 +55,9 @@ export class DeletedBranches {
         updated_at: now(),
       });
       updateShardsOf(metadata, row.id);
-      return this.#parts.branches.get(projectId, row.id);
     });
+    // Read the branch after the commit, which can restrict it.
+    return this.#parts.branches.get(projectId, branchId);
   }
 
   /** Removes a branch permanently, whether or not it was already deleted. */

@@ -11,6 +11,7 @@
  * parent, owner and settings, and the references to it (`#moveReferences`). The target remains under another name.
  */
 import { JobCancelled } from '../../api/jobs/job.ts';
+import type { QueryOf } from '../../api/v2/routes.ts';
 import type { ScheduleItem, SnapshotRestoreOptions, SnapshotUpdateOptions } from '../../api/v2/snapshots.ts';
 import { StrataError } from '../../base/errors.ts';
 import { ownerOf } from '../access/access.ts';
@@ -24,7 +25,6 @@ import { IS_IN_LIVE_PROJECT, IS_VISIBLE, heldBy } from '../metadata/conditions.t
 import { db, lit } from '../metadata/query.ts';
 import { assertSchedule, lastDueMs } from './backup-schedule.ts';
 import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
-import type { PointOptions } from '../branches/branch-points.ts';
 import { insertBranch, startingAt } from '../branches/branch-row.ts';
 import type { BranchChange } from '../branches/branches.ts';
 import { sequenceOffsetAt } from '../branches/disjoint-sequences.ts';
@@ -46,15 +46,7 @@ const SCHEDULED = 'schedule';
 /** The delay before a failed scheduled snapshot is retried. */
 const RETRY_MS = 60_000;
 
-export interface SnapshotOptions extends PointOptions {
-  readonly name?: string | undefined;
-  readonly expires_at?: string | undefined;
-}
-
-export interface SnapshotChange {
-  readonly snapshot: BranchRow;
-  readonly operationIds: readonly string[];
-}
+type SnapshotOptions = QueryOf<'POST /projects/:project/branches/:branch/snapshot'>;
 
 export class Snapshots {
   readonly #parts: BranchParts;
@@ -81,7 +73,7 @@ export class Snapshots {
     branchId: string,
     options: SnapshotOptions,
     source = 'console',
-  ): Promise<SnapshotChange> {
+  ): Promise<{ readonly snapshot: BranchRow; readonly operationIds: readonly string[] }> {
     const { metadata, operations, now } = this.#parts.context;
     const branch = this.#parts.branches.ready(projectId, branchId);
     await this.#parts.endpoints.catalogSync.look(branch.id);
@@ -132,10 +124,9 @@ export class Snapshots {
     });
   }
 
-  /** Deletes a snapshot. Branches that were restored from it are not affected. */
-  delete(projectId: string, snapshotId: string): SnapshotChange {
-    const snapshot = this.get(projectId, snapshotId);
-    return { snapshot, operationIds: [this.#parts.branches.remove(snapshot, `, snapshot ${snapshotId},`)] };
+  /** Deletes a snapshot, and returns the operation's ID. Branches that were restored from it are not affected. */
+  delete(projectId: string, snapshotId: string): string {
+    return this.#parts.branches.remove(this.get(projectId, snapshotId), `, snapshot ${snapshotId},`);
   }
 
   /** Returns the ID of the branch that a restore of the snapshot replaces once it is finalized. */
@@ -248,10 +239,6 @@ export class Snapshots {
       );
       return [job.id];
     });
-  }
-
-  schedule(projectId: string, branchId: string): readonly ScheduleItem[] {
-    return JSON.parse(this.#parts.branches.get(projectId, branchId).backup_schedule) as ScheduleItem[];
   }
 
   setSchedule(projectId: string, branchId: string, schedule: readonly ScheduleItem[]): void {

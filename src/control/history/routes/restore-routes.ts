@@ -54,9 +54,7 @@ export function registerRestores({ serve, show, control }: ApiScope): void {
   });
 
   serve('POST /projects/:project/branches/:branch/recover', ({ params, project }) => {
-    deletedBranches.recover(project.id, params.branch);
-    // Read the branch after the commit, which can restrict it.
-    const row = branches.get(params.project, params.branch);
+    const row = deletedBranches.recover(project.id, params.branch);
     branches.restrictedRows.warnOfPasswords([row]);
     return { branch: show.branch(row), endpoints: show.endpoints(endpoints.records.ofBranch(row.id)) };
   });

@@ -1,4 +1,5 @@
 /** Neon-compatible routes for snapshots. */
+import type { ScheduleItem } from '../../../api/v2/snapshots.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 
@@ -20,7 +21,7 @@ export function registerSnapshots({ serve, show, control }: ApiScope): void {
   }));
 
   serve('DELETE /projects/:project/snapshots/:snapshot', ({ params, project }) =>
-    begun(snapshots.delete(project.id, params.snapshot).operationIds),
+    begun([snapshots.delete(project.id, params.snapshot)]),
   );
 
   serve('POST /projects/:project/snapshots/:snapshot/restore', async ({ params, project, query, body, access }) => {
@@ -38,8 +39,8 @@ export function registerSnapshots({ serve, show, control }: ApiScope): void {
     return begun(await snapshots.finalize(project, branch.id, body?.name));
   });
 
-  serve('GET /projects/:project/branches/:branch/backup_schedule', ({ params }) => ({
-    schedule: snapshots.schedule(params.project, params.branch),
+  serve('GET /projects/:project/branches/:branch/backup_schedule', ({ branch }) => ({
+    schedule: JSON.parse(branch.backup_schedule) as ScheduleItem[],
   }));
 
   serve('PUT /projects/:project/branches/:branch/backup_schedule', ({ params, body }) => {
