@@ -32,7 +32,7 @@ import { vacuumAfterUse } from '../scaling/temporary-vacuum.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { rulesOf } from './default-rules.ts';
 import { renumberedAgain } from './earlier-merges.ts';
-import { mergedReverts, repetitionOf } from './earlier-reverts.ts';
+import { findReverts, mayBeReverted, mergedReverts } from './earlier-reverts.ts';
 import { canFastForward, fastForward, undoFastForward } from './fast-forward.ts';
 import { findBase, type History } from './merge-base.ts';
 import { MergeGraph } from './merge-graph.ts';
@@ -215,10 +215,10 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
   const lsn = await storage.headLsn(copied.timeline_id);
   const undone = undo !== true ? undefined : reverted ? [] : findUndoable(parts, pair, options.db_name);
   const databasePoints = reverted
-    ? await revertingPoints(parts, branch, names, reverted, options)
+    ? await revertingPoints(parts, branch, names, reverted)
     : undone === undefined
       ? await Promise.all(names.map((database) => pointsOf(parts, pair, database, approval?.sourceLsn)))
-      : await Promise.all(undone.map((each) => undoingPoints(parts, pair, each, options)));
+      : await Promise.all(undone.map((each) => undoingPoints(parts, pair, each)));
   const rowless = new Map<string, RowMerge['withoutRows']>();
   for (const { database, history } of reverted ? [] : databasePoints) {
     const isRowless =
@@ -489,7 +489,6 @@ async function revertingPoints(
   branch: BranchRow,
   databases: readonly string[],
   range: NonNullable<MergeTerms['reverted']>,
-  options: MergeTerms,
 ): Promise<MergePoints[]> {
   if (range.keeper.timeline_id !== branch.timeline_id) {
     throw new StrataError('conflict', `branch ${branch.name} was restored meanwhile, so nothing was reverted`);
@@ -497,11 +496,12 @@ async function revertingPoints(
   const isIsolated = branch.restricted === 1 || isIsolatedByKey(parts.context.metadata, branch);
   const at = (lsn: Lsn) => ({ ...stateAt(branch, lsn), isIsolated });
   const points = { base: at(range.afterLsn), changed: at(range.beforeLsn) };
-  const repetition = await repetitionOf(parts, branch, range, options);
+  const earlierReverts = await findReverts(parts, branch, range);
+  const hasPartlyCome = mayBeReverted(parts.context.metadata, branch, range);
   return databases.map((database) => ({
     database,
     points,
-    history: { isTargetOfBase: true, isUndo: true, revertName: range.revertName, ...repetition },
+    history: { isTargetOfBase: true, isUndo: true, revertName: range.revertName, earlierReverts, hasPartlyCome },
   }));
 }
 
@@ -509,19 +509,15 @@ async function revertingPoints(
  * Returns the inputs of a merge that undoes `merge`. Its merge base is the target's state just after the original
  * merge. Its source is the target's state just before the original merge.
  */
-async function undoingPoints(
-  parts: MergeParts,
-  pair: MergedPair,
-  merge: UndoableMerge,
-  options: MergeTerms,
-): Promise<MergePoints> {
+async function undoingPoints(parts: MergeParts, pair: MergedPair, merge: UndoableMerge): Promise<MergePoints> {
   const { metadata } = parts.context;
   const branchId = pair.branch.id;
   const base = { branchId, lsn: formatLsn(merge.after_lsn) };
   const changed = { branchId, lsn: formatLsn(merge.before_lsn), isBeforeMerge: true } as const;
   const graph = new MergeGraph(metadata, pair, merge.db_name);
   const earlier = renumberedAgain(metadata, graph, pair, merge);
-  const repetition = await repetitionOf(parts, pair.branch, rangeOf(merge), options);
-  const history = { isTargetOfBase: true, isUndo: true, earlier, ...repetition };
+  const earlierReverts = await findReverts(parts, pair.branch, rangeOf(merge));
+  const hasPartlyCome = earlierReverts.length > 0;
+  const history = { isTargetOfBase: true, isUndo: true, earlier, earlierReverts, hasPartlyCome };
   return { database: merge.db_name, points: { base, changed }, history };
 }

@@ -2,7 +2,6 @@
  * Keeps a revert, or the undo of a merge, from repeating an earlier revert. A repetition changes nothing in a table
  * with a key, except under the rules `sum` and `renumber`.
  */
-import type { RowMerge } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { RevertedCommits } from '../branches/merge-records.ts';
@@ -10,26 +9,14 @@ import { formatCommitId } from '../commits/commit-ids.ts';
 import { resolveCommit } from '../commits/resolve-commits.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
-import type { MergeParts, MergeTerms } from './merge-parts.ts';
+import type { MergeParts } from './merge-parts.ts';
 
 /** `id` is the commit that has made the revert, or has merged it from another branch. */
 type EarlierRevert = RevertedCommits & { readonly id: string };
 
-/**
- * Returns what a merge that takes back `range` must know about earlier reverts. Call it only after the project's
- * earlier merges have ended and are recorded, also those that a crash has interrupted.
- */
-export async function repetitionOf(
-  parts: MergeParts,
-  branch: BranchRow,
-  range: RevertedCommits,
-  { reverted }: MergeTerms,
-): Promise<Required<Pick<RowMerge, 'hasPartlyCome' | 'earlierReverts'>>> {
-  const earlierReverts = await findReverts(parts, branch, range);
-  if (reverted === undefined) return { earlierReverts, hasPartlyCome: earlierReverts.length > 0 };
-  // A revert can also have arrived by a repair script, or by a chain of merges.
-  const hasPartlyCome = branch.follow_method !== null || laterMerges(parts.context.metadata, branch, range).length > 0;
-  return { earlierReverts, hasPartlyCome };
+/** Returns true if these commits may have been reverted, also by a repair script or by a chain of merges. */
+export function mayBeReverted(metadata: Metadata, branch: BranchRow, range: RevertedCommits): boolean {
+  return branch.follow_method !== null || laterMerges(metadata, branch, range).length > 0;
 }
 
 /** Returns the reverts that a merge takes from its source, of the commits up to its merge base. */
@@ -49,8 +36,15 @@ function laterMerges(metadata: Metadata, branch: BranchRow, { afterLsn }: Revert
   );
 }
 
-/** Returns the reverts of some of these commits that are in the branch's history, and have not been wholly undone. */
-async function findReverts(parts: MergeParts, branch: BranchRow, range: RevertedCommits): Promise<EarlierRevert[]> {
+/**
+ * Returns the reverts of some of these commits that are in the branch's history, and have not been wholly undone. Call
+ * it only after the project's earlier merges have ended and are recorded, also those that a crash has interrupted.
+ */
+export async function findReverts(
+  parts: MergeParts,
+  branch: BranchRow,
+  range: RevertedCommits,
+): Promise<EarlierRevert[]> {
   const found: EarlierRevert[] = [];
   for (const { timeline_id: timelineId, lsn, reverted } of laterMerges(parts.context.metadata, branch, range)) {
     const overlapping = (JSON.parse(reverted ?? '[]') as RevertedCommits[]).filter(
