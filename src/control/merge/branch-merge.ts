@@ -64,16 +64,11 @@ export class FastForwardPossible extends StrataError {
   }
 }
 
-export async function mergeBranch(
-  parts: MergeParts,
-  projectId: string,
-  branchId: string,
-  options: MergeTerms,
-): Promise<BranchMerge> {
-  const pair: MergedPair = {
-    source: parts.branches.ready(projectId, options.source_branch_id),
-    branch: parts.branches.ready(projectId, branchId),
-  };
+export async function mergeBranch(parts: MergeParts, asked: MergedPair, options: MergeTerms): Promise<BranchMerge> {
+  const { project_id: projectId } = asked.branch;
+  // The caller may have read the rows before an `await`.
+  const ready = ({ id }: BranchRow) => parts.branches.ready(projectId, id);
+  const pair: MergedPair = { source: ready(asked.source), branch: ready(asked.branch) };
   const readPair = (): MergedPair => ({
     source: parts.branches.refuseReplaced(pair.source),
     branch: parts.branches.refuseReplaced(pair.branch),
@@ -174,7 +169,7 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeT
  * Returns true if the error means that the changes could not be merged, so that a fast-forward is worth suggesting.
  * Returns false for an outage, a concurrent write or an invalid option.
  */
-function isRejection(error: unknown, { max_wait_ms: maxWaitMs, rules, settle }: MergeOptions): error is StrataError {
+function isRejection(error: unknown, { max_wait_ms: maxWaitMs, rules, settle }: MergeTerms): error is StrataError {
   if (!(error instanceof StrataError) || error instanceof BranchChangedError || maxWaitMs !== undefined) return false;
   const hasResolutions = Object.keys({ ...rules, ...settle }).length > 0;
   return error.code === 'conflict' || (error.code === 'bad-request' && !hasResolutions);

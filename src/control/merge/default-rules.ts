@@ -10,7 +10,7 @@ import { unquoted } from '../../postgres/sql-text.ts';
  * Combines a merge request's own conflict resolution rules with its default rules. A request's rule replaces a default
  * rule for the same table or column, even if only the default rule has a schema-qualified name.
  */
-export function rulesOf(options: MergeOptions): Pick<RowMerge, 'rules' | 'optionalRules'> {
+export function rulesOf(options: Partial<MergeOptions>): Pick<RowMerge, 'rules' | 'optionalRules'> {
   const given = Object.entries(options.rules ?? {});
   const defaults = Object.entries(options.default_rules ?? {}).filter(
     ([name, rule]) => !given.some(([other, its]) => (rule === 'once') === (its === 'once') && endsWith(name, other)),

@@ -17,7 +17,7 @@ export interface MergeParts extends DiffParts {
 }
 
 /** The options of a merge: those of the API request, plus internal ones that the control plane adds. */
-export interface MergeTerms extends MergeOptions {
+export interface MergeTerms extends Omit<MergeOptions, 'source_branch_id'> {
   /** Whose stored conflict resolutions the merge uses and changes. The default is the installation's owner. */
   readonly resolver?: string;
   /** The name of the user or API key that asks for the merge. */

@@ -101,8 +101,8 @@ export class MergeRequests {
   #checkPair(pair: MergedPair, hasScript: boolean): void {
     if (hasScript) return checkScriptTarget(this.#parts.context.metadata, pair);
     requireAllowed(this.#parts.context.metadata, pair.branch, 'merge_into');
-    rejectMaskedRows(this.#parts.branches.points, pair, { source_branch_id: pair.source.id });
-    checkTraits(this.#parts, pair, { source_branch_id: pair.source.id, isReviewed: true });
+    rejectMaskedRows(this.#parts.branches.points, pair, {});
+    checkTraits(this.#parts, pair, { isReviewed: true });
   }
 
   /** Returns the project's requests, newest first. */

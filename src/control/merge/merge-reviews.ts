@@ -79,8 +79,8 @@ export async function reviewRequest(
 ): Promise<{ readonly merge: BranchMerge; readonly approvable?: Approvable }> {
   parts.mergeRequests.requireOpen(request);
   const { source, branch } = pairOf(parts, request);
-  const terms = { ...asked, source_branch_id: source.id, settle: resolve, resolver, preview: true, isReviewed: true };
-  const merge = await mergeBranch(parts, request.project_id, branch.id, terms);
+  const terms = { ...asked, settle: resolve, resolver, preview: true, isReviewed: true };
+  const merge = await mergeBranch(parts, { source, branch }, terms);
   if (countConflicts(merge) > 0) return { merge };
   const { db_name, prefer, rules, default_rules } = asked;
   const used = new Set(merge.databases.flatMap(({ settledIds = [] }) => settledIds));
@@ -182,9 +182,9 @@ async function tryToApply(
       if (interruption !== undefined) throw interruption;
     },
   };
-  const terms = { ...review.options, ...options, source_branch_id: source.id, isReviewed: true, approval };
+  const terms = { ...review.options, ...options, isReviewed: true, approval };
   try {
-    const merge = await mergeBranch(parts, request.project_id, branch.id, terms);
+    const merge = await mergeBranch(parts, { source, branch }, terms);
     return countConflicts(merge) > 0 ? different : merge;
   } catch (error) {
     if (interruption === undefined) throw error;

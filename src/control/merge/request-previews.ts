@@ -38,9 +38,9 @@ export async function previewRequest(
   options: Pick<MergeTerms, 'rows' | 'resolver' | 'db_name' | 'script'>,
 ): Promise<Previewed> {
   const { source, branch } = pair;
-  const terms = { ...options, source_branch_id: source.id, preview: true, isReviewed: true };
+  const terms = { ...options, preview: true, isReviewed: true };
   rejectMaskedRows(parts.branches.points, pair, terms);
-  const tryOn = (standIn: BranchRow) => mergeBranch(parts, branch.project_id, branch.id, { ...terms, standIn });
+  const tryOn = (standIn: BranchRow) => mergeBranch(parts, pair, { ...terms, standIn });
   const isSchemaOnly = await mergesOnlySchema(parts, pair);
   // Prefer the masked branch even for a maintainer, whose key may be in the hands of a coding agent.
   const masked = isSchemaOnly ? maskedStandIn(parts, access, pair) : undefined;

@@ -43,8 +43,8 @@ export async function revertCommits(parts: MergeParts, branch: BranchRow, terms:
   // The end of a time range can move between a preview and the revert.
   const revertName = terms.commit_id === undefined ? `since ${reverted.beforeLsn}` : `commit ${reverted.afterLsn}`;
   const undone = { ...reverted, revertName };
-  const asked = { ...options, source_branch_id: branch.id, undo: true, reverted: undone, pick, settle: resolve };
-  const merge = await mergeBranch(parts, branch.project_id, branch.id, asked);
+  const asked = { ...options, undo: true, reverted: undone, pick, settle: resolve };
+  const merge = await mergeBranch(parts, { source: branch, branch }, asked);
   if (countConflicts(merge) === 0 && (options.preview !== true || options.writeScript !== undefined)) {
     // A later revert of the same commits must not reuse these resolutions.
     const used = merge.databases.flatMap(({ settledIds = [] }) => settledIds.map((id) => [id, null] as const));

@@ -21,9 +21,10 @@ export function registerMerges({ serve, control }: ApiScope): void {
     const { branches } = control;
     if (body.merge.open === true) branches.restrictedRows.keepOpen(access, branches.get(params.project, params.branch));
     const options = withFormerNames(body.merge, 'merge', { resolve: 'settle', cherry_pick: 'pick' });
-    const terms = { ...options, ...askerOf(access) };
+    const ready = (id: string) => branches.ready(params.project, id);
+    const pair = { source: ready(options.source_branch_id), branch: ready(params.branch) };
     try {
-      const merge = await mergeBranch(control, params.project, params.branch, terms);
+      const merge = await mergeBranch(control, pair, { ...options, ...askerOf(access) });
       const answer = mergeAnswer(control, merge, options);
       if (answer.conflict_count === 0 || options.preview === true) return answer;
       return sendError(reply, new StrataError('conflict', conflictMessage(merge)), answer);

@@ -15,14 +15,12 @@ export function leavesMaskedCopy({ branches }: MergeParts, { source, branch }: M
 /** Returns a problem for each value that the reviewer has not accepted. */
 export async function findMaskedValues(
   parts: MergeParts,
-  { source, branch }: MergedPair,
+  pair: MergedPair,
   { database, statements }: Pick<ScriptJob, 'database' | 'statements'>,
   resolutions: Pick<MergeTerms, 'settle' | 'resolver'>,
 ): Promise<string[]> {
-  const { databases } = await mergeBranch(parts, branch.project_id, branch.id, {
-    ...{ ...resolutions, source_branch_id: source.id, db_name: database, preview: true, isReviewed: true },
-    ...{ standIn: branch, script: searchedText(statements) },
-  });
+  const terms = { ...resolutions, db_name: database, preview: true, isReviewed: true, standIn: pair.branch };
+  const { databases } = await mergeBranch(parts, pair, { ...terms, script: searchedText(statements) });
   const found = databases.flatMap(({ conflicts }) => conflicts).filter(({ kind }) => kind === 'unproven');
   return found.map(({ id, message }) => `${message} (--resolve ${id}=theirs)`);
 }
