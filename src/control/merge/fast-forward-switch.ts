@@ -140,8 +140,8 @@ async function prepare(
 /**
  * Returns the passwords and login roles to apply after a fast-forward. Roles that the target branch already had keep
  * their passwords and LOGIN. A role that comes from the source branch loses its password. The exception is a password
- * whose hash a role of the target also has, as after a rename. An undo keeps all passwords, because it brings back the
- * branch's own earlier data.
+ * whose hash a role of the target also has, as after a rename. In an undo, no role loses its password, because the data
+ * was the branch's own.
  */
 function ownPasswords(
   own: readonly RoleRow[],
