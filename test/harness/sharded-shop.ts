@@ -8,7 +8,7 @@ export const DECLARATION = { key: 'tenant_id', sharded: [], reference: [], unsha
 export async function shardedShop(world: World, ...splits: readonly string[]) {
   const { project, branch, endpoint } = await world.control.projects.create({});
   await world.control.operations.idle();
-  await world.control.shards.init(project.id, branch.id, 'stratadb', DECLARATION);
+  await world.control.shards.init(branch, 'stratadb', DECLARATION);
   const row = (id = branch.id): BranchRow => world.metadata.byId('branches', id)!;
   const shop = {
     project,
@@ -16,8 +16,8 @@ export async function shardedShop(world: World, ...splits: readonly string[]) {
     homeId: endpoint.id,
     path: `/projects/${project.id}/branches/${branch.id}`,
     row,
-    split: (name: string, timeoutMs?: number) => world.control.shards.split(project.id, branch.id, name, timeoutMs),
-    undo: (name: string, timeoutMs?: number) => world.control.shards.undo(project.id, branch.id, name, timeoutMs),
+    split: (name: string, timeoutMs?: number) => world.control.shards.change(branch, 'split', name, timeoutMs),
+    undo: (name: string, timeoutMs?: number) => world.control.shards.change(branch, 'undo', name, timeoutMs),
     /** Returns each shard's name and bucket range, such as `s1 0-2048`. */
     ranges: (id?: string) =>
       currentLayout(world.metadata, row(id))?.shards.map(({ name, first, end }) => `${name} ${first}-${end}`),

@@ -66,16 +66,16 @@ test('a point-in-time branch gets the shard layout of that time while it is reta
   const { project, branch: main } = await projects.create({});
   const times = [mark(world)];
   const early = (await branches.create(project, {}, [{}])).branch;
-  await shards.init(project.id, main.id, 'stratadb', DECLARATION);
+  await shards.init(main, 'stratadb', DECLARATION);
   times.push(mark(world));
-  await shards.split(project.id, main.id, 's1');
+  await shards.change(main, 'split', 's1');
   times.push(mark(world));
-  await shards.undo(project.id, main.id, 's2');
+  await shards.change(main, 'undo', 's2');
   times.push(mark(world));
-  await shards.remove(project.id, main.id);
+  await shards.remove(main);
   times.push(mark(world));
   const late = (await branches.create(project, {}, [])).branch;
-  await shards.init(project.id, early.id, 'stratadb', DECLARATION);
+  await shards.init(early, 'stratadb', DECLARATION);
 
   const { ranges } = await shardedShop(world);
   const rangesAt = async (parent: BranchRow, time: string) =>

@@ -6,7 +6,7 @@
  */
 import type { LockWait } from '../../api/shards/service.ts';
 import { within } from '../../base/time-limit.ts';
-import type { ShardedBranch, ShardParts } from './shard-parts.ts';
+import { runningWriterId, type ShardedBranch, type ShardParts } from './shard-parts.ts';
 
 export interface ShardWait extends LockWait {
   readonly endpointId: string;
@@ -14,11 +14,9 @@ export interface ShardWait extends LockWait {
 
 const ANSWER_TIMEOUT_MS = 2000;
 
-export async function endDeadlocks({ context, endpoints }: ShardParts, { home, layout }: ShardedBranch): Promise<void> {
-  const { computes, computeShards, log } = context;
-  const endpointIds = layout.shards
-    .flatMap(({ branchId }) => endpoints.records.writerOf(branchId ?? home.id)?.id ?? [])
-    .filter((id) => computes.running(id) !== undefined);
+export async function endDeadlocks(parts: ShardParts, { home, layout }: ShardedBranch): Promise<void> {
+  const { computeShards, log } = parts.context;
+  const endpointIds = layout.shards.flatMap(({ branchId }) => runningWriterId(parts, branchId ?? home.id) ?? []);
   if (endpointIds.length < 2) return;
   const readShard = async (endpointId: string): Promise<ShardWait[]> => {
     try {

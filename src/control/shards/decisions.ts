@@ -1,5 +1,5 @@
 /** Deletes the home shard's records of the two-phase commits that all shards have finished. */
-import { type ShardedBranch, type ShardParts, rejectReplaced } from './shard-parts.ts';
+import { type ShardedBranch, type ShardParts, rejectReplaced, runningWriterId } from './shard-parts.ts';
 
 /**
  * The home shard records the outcome of each two-phase commit. This deletes the records of the transactions that all
@@ -7,10 +7,10 @@ import { type ShardedBranch, type ShardParts, rejectReplaced } from './shard-par
  * through `shardLocks.step()`.
  */
 export async function pruneDecisions(parts: ShardParts, { home, layout }: ShardedBranch): Promise<void> {
-  const { computes, computeShards } = parts.context;
-  const writerIds = layout.shards.map(({ branchId }) => parts.endpoints.records.writerOf(branchId ?? home.id)?.id);
+  const { computeShards } = parts.context;
+  const writerIds = layout.shards.map(({ branchId }) => runningWriterId(parts, branchId ?? home.id));
   const [homeId, ...otherIds] = writerIds as [string, ...string[]];
-  if (otherIds.length === 0 || writerIds.some((id) => id === undefined || computes.running(id) === undefined)) return;
+  if (otherIds.length === 0 || writerIds.includes(undefined)) return;
   // Read the home shard's two-phase commit decisions before the other shards' unfinished transactions. A transaction is
   // prepared on every shard before it is decided. So if it was decided and no shard lists it as unfinished afterwards,
   // all shards have committed it.

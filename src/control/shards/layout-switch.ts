@@ -7,9 +7,8 @@ import { StrataError } from '../../base/errors.ts';
 import { recordAhead } from '../core/record-ahead.ts';
 import { servingShards } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { assign, type AwakeShard, runningEndpoints, type ShardParts, tryAssign } from './shard-parts.ts';
+import { assign, type AwakeShard, runningEndpoints, type ShardJob, type ShardParts, tryAssign } from './shard-parts.ts';
 
-export const DEFAULT_TIMEOUT_MS = 10_000;
 /**
  * How long each attempt to switch the shard layout waits for open transactions to finish. Clients are blocked for this
  * long if the attempt fails.
@@ -33,12 +32,12 @@ export interface Blocked {
 
 /**
  * Retries until the shard layout is switched, and allows writes to the source shard's buckets again after each blocked
- * attempt. `action` is for messages, such as `split shard s1`.
+ * attempt.
  */
 export async function untilSwitched(
   parts: ShardParts,
   source: AwakeShard,
-  { action, timeoutMs }: { readonly action: string; readonly timeoutMs: number },
+  { kind, layout, index, timeoutMs }: ShardJob,
   attempt: () => Promise<Switched | Blocked>,
 ): Promise<Switched> {
   const deadlineMs = performance.now() + timeoutMs;
@@ -48,11 +47,10 @@ export async function untilSwitched(
     await assign(parts, source.endpointId);
     const leftMs = deadlineMs - performance.now();
     if (leftMs <= 0) {
+      const problem = `could not ${kind} shard ${layout.shards[index]!.name} within ${timeoutMs / 1000} s`;
       const reason = `it was waiting for ${result.blockers.join('; ')}`;
-      const message =
-        `could not ${action} within ${timeoutMs / 1000} s because ${reason}: end these transactions, or try again ` +
-        'with a longer timeout';
-      throw new StrataError('locked', message);
+      const hint = 'end these transactions, or try again with a longer timeout';
+      throw new StrataError('locked', `${problem} because ${reason}: ${hint}`);
     }
     await sleep(Math.min(delayMs, leftMs));
   }

@@ -5,11 +5,9 @@ import { toStrataError } from '../../base/errors.ts';
 import { differingTables } from '../../sharding/database/references.ts';
 import { labelWithProject } from '../metadata/branch-labels.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
-import { branchesWithLayouts, branchOfShard, currentLayout, HOME_SHARD } from '../metadata/shard-layouts.ts';
+import { branchesWithLayouts, currentLayout, HOME_SHARD } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import type { ShardParts } from './shard-parts.ts';
-
-type Parts = Pick<ShardParts, 'context' | 'endpoints'>;
+import { runningWriterId, type ShardParts } from './shard-parts.ts';
 
 /**
  * The maximum number of attempts to compare the shards' copies of the reference tables. The comparison is retried if a
@@ -17,7 +15,10 @@ type Parts = Pick<ShardParts, 'context' | 'endpoints'>;
  */
 const ATTEMPTS = 3;
 
-export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchRow) => string): Promise<Finding[]> {
+export async function examineReferenceCopies(
+  parts: ShardParts,
+  nameOf: (row: BranchRow) => string,
+): Promise<Finding[]> {
   const findings: Finding[] = [];
   if (clusterVersionObstacle(parts.context.metadata, SHARD_GUARDS_VERSION) !== undefined) return findings;
   for (const home of branchesWithLayouts(parts.context.metadata)) {
@@ -36,7 +37,7 @@ export async function examineReferenceCopies(parts: Parts, nameOf: (row: BranchR
  * Returns a message for each sharded branch in which `examineReferenceCopies` cannot compare all copies of the
  * reference tables, with the reason.
  */
-export function uncomparedCopies(parts: Parts): string[] {
+export function uncomparedCopies(parts: ShardParts): string[] {
   const { metadata } = parts.context;
   const obstacle = clusterVersionObstacle(metadata, SHARD_GUARDS_VERSION);
   return branchesWithLayouts(metadata).flatMap((home) => {
@@ -51,14 +52,12 @@ export function uncomparedCopies(parts: Parts): string[] {
 /**
  * Returns each shard's name and read-write endpoint ID. The ID is undefined if that endpoint's compute is not running.
  */
-function writersOf({ context: { metadata, computes }, endpoints }: Parts, home: BranchRow) {
-  return (currentLayout(metadata, home)?.shards ?? []).map((shard) => {
-    const id = endpoints.records.writerOf(branchOfShard(metadata, home, shard).id)?.id;
-    return { name: shard.name, id: id !== undefined && computes.running(id) !== undefined ? id : undefined };
-  });
+function writersOf(parts: ShardParts, home: BranchRow) {
+  const shards = currentLayout(parts.context.metadata, home)?.shards ?? [];
+  return shards.map(({ name, branchId }) => ({ name, id: runningWriterId(parts, branchId ?? home.id) }));
 }
 
-async function compareCopies(parts: Parts, home: BranchRow): Promise<Pick<Finding, 'problem' | 'next_step'>[]> {
+async function compareCopies(parts: ShardParts, home: BranchRow): Promise<Pick<Finding, 'problem' | 'next_step'>[]> {
   const { computeShards } = parts.context;
   const running = writersOf(parts, home).flatMap(({ name, id }) => (id === undefined ? [] : [{ name, id }]));
   const [first, ...others] = running;

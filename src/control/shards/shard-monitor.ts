@@ -5,7 +5,6 @@
  * commit.
  */
 import { expressionBuilder } from 'kysely';
-import { allDone } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import { IS_LIVE_ENDPOINT, IS_SHARD } from '../metadata/conditions.ts';
 import { db, lit, prepared } from '../metadata/query.ts';
@@ -14,7 +13,7 @@ import type { BranchRow } from '../metadata/metadata.ts';
 import type { Tables } from '../metadata/tables.ts';
 import { endDeadlocks } from './deadlocks.ts';
 import { pruneDecisions } from './decisions.ts';
-import { assign, runningEndpoints, type ShardParts } from './shard-parts.ts';
+import { assignAll, runningEndpoints, runningWriterId, type ShardParts } from './shard-parts.ts';
 
 const POLL_INTERVAL_MS = 2000;
 const DEADLOCK_INTERVAL_MS = 500;
@@ -89,16 +88,13 @@ export class ShardMonitor {
       const home = homeOf(metadata, branch);
       // The copy for a time travel connection, a diff or a merge preview is short-lived, and its layout never changes.
       if (home === undefined || isPastCopy(metadata, home) || this.#layoutOf(home, branch) === undefined) return [];
-      const writerId = endpoints.records.writerOf(branch.id)?.id;
-      const isWriting = writerId !== undefined && computes.running(writerId) !== undefined;
+      const writerId = runningWriterId(this.#parts, branch.id);
       const finishPrepared = () => endpoints.lifecycle.shardStarts.finishPrepared(home, writerId!, ABANDONED_AFTER_MS);
       return [
         // Resolve prepared transactions even during a shard split or its undo, because that operation waits for them to
         // finish.
-        ...(isWriting && isShard(branch) ? [this.#once('end prepared transactions', branch, finishPrepared)] : []),
-        ...(branches.shardLocks.hasOperation(home.id)
-          ? []
-          : [this.#repair(home, branch, isWriting ? writerId : undefined)]),
+        ...(writerId && isShard(branch) ? [this.#once('end prepared transactions', branch, finishPrepared)] : []),
+        ...(branches.shardLocks.hasOperation(home.id) ? [] : [this.#repair(home, branch, writerId)]),
       ];
     });
     await Promise.all(work);
@@ -119,7 +115,7 @@ export class ShardMonitor {
     const batch = async ({ version }: Layout): Promise<boolean> => {
       // Send the current layout to the shard's computes first. Its read replicas must know that they no longer own the
       // moved buckets before the rows of those buckets are deleted.
-      if (version !== assignedVersion) await this.#assignShard(shard);
+      if (version !== assignedVersion) await assignAll(this.#parts, [shard]);
       assignedVersion = version;
       await this.#endMove(writerId, version);
       return context.computeShards.run(writerId, version, 'clean');
@@ -147,7 +143,7 @@ export class ShardMonitor {
 
   async #repair(home: BranchRow, shard: BranchRow, writerId: string | undefined): Promise<void> {
     const { computeShards, now } = this.#parts.context;
-    await this.#once('send the layout', shard, () => this.#step(home, shard, () => this.#assignShard(shard)));
+    await this.#once('send the layout', shard, () => this.#step(home, shard, () => assignAll(this.#parts, [shard])));
     if (writerId === undefined) return;
     if (!isShard(shard)) {
       await this.#once('delete finished commits', shard, () =>
@@ -161,10 +157,6 @@ export class ShardMonitor {
       if (layout === undefined || now() < layout.sinceUs / 1000 + CLEANUP_DELAY_MS) return;
       if (!(await computeShards.usage(writerId)).isClean) await this.clean(home, shard, writerId);
     });
-  }
-
-  #assignShard(shard: BranchRow): Promise<void> {
-    return allDone(runningEndpoints(this.#parts, shard).map(({ id }) => assign(this.#parts, id)));
   }
 
   /**

@@ -3,7 +3,7 @@ import type { Job } from '../../api/jobs/job.ts';
 import { allDone } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
-import { currentLayout, type Layout, servingShards } from '../metadata/shard-layouts.ts';
+import { currentLayout, type Layout } from '../metadata/shard-layouts.ts';
 import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 
 export type ShardParts = BranchParts;
@@ -15,6 +15,11 @@ export interface ShardedBranch {
 
 export interface ShardJob extends ShardedBranch {
   readonly job: Job;
+  readonly kind: 'split' | 'undo';
+  /** The position in the layout of the shard to split or undo. */
+  readonly index: number;
+  /** How long to retry while open transactions block the change. */
+  readonly timeoutMs: number;
 }
 
 /** A shard whose primary compute is running and is being kept from suspending. */
@@ -28,8 +33,8 @@ export interface AwakeShard {
   rejectRestarted(): void;
 }
 
-export function shardedBranch(parts: ShardParts, projectId: string, branchId: string): ShardedBranch {
-  const home = parts.branches.changeable(projectId, branchId);
+export function shardedBranch(parts: ShardParts, branch: BranchRow): ShardedBranch {
+  const home = parts.branches.changeable(branch.project_id, branch.id);
   const layout = currentLayout(parts.context.metadata, home);
   if (layout !== undefined) return { home, layout };
   throw new StrataError('conflict', `branch ${home.name} is not sharded: run "strata shards init" first`);
@@ -74,6 +79,12 @@ export function runningEndpoints({ context, endpoints }: ShardParts, branch: Bra
   return endpoints.records.allOfBranch(branch.id).filter(({ id }) => context.computes.running(id) !== undefined);
 }
 
+/** Returns the ID of the branch's read-write endpoint, unless its compute is not running. */
+export function runningWriterId({ context, endpoints }: ShardParts, branchId: string): string | undefined {
+  const id = endpoints.records.writerOf(branchId)?.id;
+  return id !== undefined && context.computes.running(id) !== undefined ? id : undefined;
+}
+
 /**
  * Gives the endpoint's compute the current shard layout, which allows writes again to any of its buckets that were
  * blocked.
@@ -91,8 +102,7 @@ export function tryAssign(parts: ShardParts, endpointId: string): Promise<void> 
   );
 }
 
-/** Sends the current shard layout to all running computes of the branch and its shards. */
-export function assignAll(parts: ShardParts, home: BranchRow): Promise<void> {
-  const branches = [home, ...servingShards(parts.context.metadata, home)];
+/** Sends the current shard layout to all running computes of these shards. */
+export function assignAll(parts: ShardParts, branches: readonly BranchRow[]): Promise<void> {
   return allDone(branches.flatMap((branch) => runningEndpoints(parts, branch)).map(({ id }) => assign(parts, id)));
 }

@@ -38,7 +38,7 @@ test('shards init restarts the compute as a shard and switches to pooled connect
   const port = () =>
     new URL(world.control.connectionUri(world.control.endpointFor(project.id), 'stratadb_owner', 'stratadb')).port;
   assert.equal(port(), '55433');
-  await world.control.shards.remove(project.id, branchId);
+  await world.control.shards.remove(world.control.branches.get(project.id, branchId));
   assert.equal(world.computes.specs.get(homeId)!.shard, undefined);
   assert.deepEqual([port(), callNames(world)], ['55432', ['uninstall']]);
 });
@@ -49,9 +49,9 @@ test('sharding a branch is rejected with an old cluster, pg_cron or logical repl
     options: Parameters<typeof world.control.projects.create>[0],
     subscriptionNames: string[] = [],
   ) => {
-    const { project, branch, endpoint } = await world.control.projects.create(options);
+    const { branch, endpoint } = await world.control.projects.create(options);
     world.computes.samples.set(endpoint.id, { clientCount: 0, autovacuumWorkerCount: 0, subscriptionNames });
-    await world.control.shards.init(project.id, branch.id, 'stratadb', DECLARATION);
+    await world.control.shards.init(branch, 'stratadb', DECLARATION);
   };
   await assert.rejects(
     init({ settings: { preload_libraries: { enabled_libraries: ['pg_cron'] } } }),

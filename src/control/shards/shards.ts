@@ -1,7 +1,6 @@
 /** The operations on the shards of a branch (docs/internals/sharding.md). A branch runs one operation at a time. */
 import type { Job } from '../../api/jobs/job.ts';
 import type { Declaration } from '../../api/shards/layout.ts';
-import type { ShardChange } from '../../api/v2/shards.ts';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import { counters, histograms } from '../../base/metrics.ts';
@@ -9,9 +8,9 @@ import { recordAhead } from '../core/record-ahead.ts';
 import { branchesWithLayouts, branchOfShard, currentLayout, servingShards } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { initShards, removeShards } from './declaration.ts';
-import { DEFAULT_TIMEOUT_MS, type Switched } from './layout-switch.ts';
 import { ShardMonitor } from './shard-monitor.ts';
 import {
+  indexOfShard,
   runningEndpoints,
   shardedBranch,
   type ShardJob,
@@ -23,11 +22,10 @@ import { splitShard } from './split.ts';
 import { undoShard } from './undo.ts';
 
 const CLEANUP_CONCURRENCY = 4;
+const DEFAULT_TIMEOUT_MS = 10_000;
 
 const changes = counters('strata_shard_changes_total', 'Splits and undos of shards, by result', ['kind', 'result']);
 const pauses = histograms('strata_shard_pause_seconds', 'How long a split or an undo paused writes', ['kind']);
-
-export type LayoutChange = Pick<ShardChange, 'pause_ms' | 'duration_ms'>;
 
 export class Shards {
   readonly monitor: ShardMonitor;
@@ -38,27 +36,40 @@ export class Shards {
     this.monitor = new ShardMonitor(parts);
   }
 
-  init(projectId: string, branchId: string, database: string, declaration: Declaration): Promise<void> {
-    return this.#operation(projectId, branchId, 'init', (home) => initShards(this.#parts, home, database, declaration));
+  init(branch: BranchRow, database: string, declaration: Declaration): Promise<void> {
+    return this.#operation(branch, 'init', (home) => initShards(this.#parts, home, database, declaration));
   }
 
-  remove(projectId: string, branchId: string): Promise<void> {
-    return this.#operation(projectId, branchId, 'remove', (home) => removeShards(this.#parts, home));
+  remove(branch: BranchRow): Promise<void> {
+    return this.#operation(branch, 'remove', (home) => removeShards(this.#parts, home));
   }
 
-  split(projectId: string, branchId: string, name: string, timeoutMs = DEFAULT_TIMEOUT_MS): Promise<LayoutChange> {
-    return this.#change(projectId, branchId, 'split', (sharded) => splitShard(this.#parts, sharded, name, timeoutMs));
-  }
-
-  undo(projectId: string, branchId: string, name: string, timeoutMs = DEFAULT_TIMEOUT_MS): Promise<LayoutChange> {
-    return this.#change(projectId, branchId, 'undo', (sharded) =>
-      undoShard(this.#parts, sharded, name, timeoutMs).finally(() => this.monitor.noteMove()),
-    );
+  /** Splits the shard `name`, or undoes the split that created it. */
+  async change(branch: BranchRow, kind: ShardJob['kind'], name: string, timeoutMs = DEFAULT_TIMEOUT_MS) {
+    const startedMs = performance.now();
+    const { pauseMs } = await this.#operation(branch, kind, async (_, job) => {
+      await recordAhead(this.#parts.context.storage);
+      const sharded = shardedBranch(this.#parts, branch);
+      try {
+        const change = { ...sharded, job, kind, index: indexOfShard(sharded, name), timeoutMs };
+        return await (kind === 'split' ? splitShard(this.#parts, change) : undoShard(this.#parts, change));
+      } catch (error) {
+        changes.of(kind, 'failed').value++;
+        throw error;
+      } finally {
+        if (kind === 'undo') this.monitor.noteMove();
+      }
+    });
+    changes.of(kind, 'finished').value++;
+    pauses.of(kind).observe(pauseMs / 1000);
+    const durationMs = performance.now() - startedMs;
+    this.#parts.context.log.info({ branchId: branch.id, kind, pauseMs, durationMs }, 'changed the shards of a branch');
+    return { pause_ms: Math.round(pauseMs), duration_ms: Math.round(durationMs) };
   }
 
   /** Wakes each shard, and deletes the rows that it does not own. */
-  async cleanUp(projectId: string, branchId: string): Promise<void> {
-    const { home, layout } = shardedBranch(this.#parts, projectId, branchId);
+  async cleanUp(branch: BranchRow): Promise<void> {
+    const { home, layout } = shardedBranch(this.#parts, branch);
     const work = ({ signal }: Job) =>
       forEachLimited(layout.shards, CLEANUP_CONCURRENCY, (shard) =>
         withAwakeShard(
@@ -71,7 +82,8 @@ export class Shards {
           signal,
         ),
       );
-    await this.#parts.context.operations.perform('shard_cleanup', { projectId, branchId }, work);
+    const refs = { projectId: home.project_id, branchId: home.id };
+    await this.#parts.context.operations.perform('shard_cleanup', refs, work);
   }
 
   /**
@@ -104,30 +116,8 @@ export class Shards {
     );
   }
 
-  async #change(
-    projectId: string,
-    branchId: string,
-    kind: 'split' | 'undo',
-    change: (sharded: ShardJob) => Promise<Switched>,
-  ): Promise<LayoutChange> {
-    const startedMs = performance.now();
-    const { pauseMs } = await this.#operation(projectId, branchId, kind, async (_, job) => {
-      await recordAhead(this.#parts.context.storage);
-      return change({ ...shardedBranch(this.#parts, projectId, branchId), job }).catch((error: unknown) => {
-        changes.of(kind, 'failed').value++;
-        throw error;
-      });
-    });
-    changes.of(kind, 'finished').value++;
-    pauses.of(kind).observe(pauseMs / 1000);
-    const durationMs = performance.now() - startedMs;
-    this.#parts.context.log.info({ branchId, kind, pauseMs, durationMs }, 'changed the shards of a branch');
-    return { pause_ms: Math.round(pauseMs), duration_ms: Math.round(durationMs) };
-  }
-
   async #operation<T>(
-    projectId: string,
-    branchId: string,
+    { project_id: projectId, id: branchId }: BranchRow,
     name: 'init' | 'remove' | 'split' | 'undo',
     work: (home: BranchRow, job: Job) => Promise<T>,
   ): Promise<T> {

@@ -25,7 +25,6 @@ import { announce, type Blocked, DRAIN_TIMEOUT_MS, type Switched, untilSwitched 
 import {
   assign,
   type AwakeShard,
-  indexOfShard,
   rejectReplaced,
   type ShardJob,
   type ShardParts,
@@ -47,26 +46,19 @@ const START_TIMEOUT_MS = 10_000;
 const PAUSE_MAX_MS = 50_000;
 
 interface Split extends ShardJob {
-  readonly index: number;
   /** The first bucket that moves to the new shard. */
   readonly middle: number;
   readonly source: AwakeShard;
 }
 
-export async function splitShard(
-  parts: ShardParts,
-  sharded: ShardJob,
-  name: string,
-  timeoutMs: number,
-): Promise<Switched> {
-  const { home, layout } = sharded;
-  const index = indexOfShard(sharded, name);
+export async function splitShard(parts: ShardParts, sharded: ShardJob): Promise<Switched> {
+  const { home, layout, index } = sharded;
   const shard = layout.shards[index]!;
   rejectUnsplittable(sharded, shard);
   const middle = Math.floor((shard.first + shard.end) / 2);
   return withAwakeShard(parts, branchOfShard(parts.context.metadata, home, shard), async (source) => {
     await assign(parts, source.endpointId);
-    const split = { ...sharded, index, middle, source };
+    const split = { ...sharded, middle, source };
     let added: BranchRow | undefined;
     const attempt = async (): Promise<Switched | Blocked> => {
       await sharded.job.step('drain');
@@ -81,7 +73,7 @@ export async function splitShard(
       return result;
     };
     try {
-      return await untilSwitched(parts, source, { action: `split shard ${name}`, timeoutMs }, attempt);
+      return await untilSwitched(parts, source, split, attempt);
     } catch (error) {
       await tryAssign(parts, source.endpointId);
       if (added !== undefined) discard(parts, added);

@@ -8,12 +8,11 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../../base/errors.ts';
-import { branchOfShard, HOME_SHARD, insertLayout, nextLayout } from '../metadata/shard-layouts.ts';
+import { branchOfShard, HOME_SHARD, insertLayout, nextLayout, servingShards } from '../metadata/shard-layouts.ts';
 import { announce, type Blocked, DRAIN_TIMEOUT_MS, type Switched, untilSwitched } from './layout-switch.ts';
 import {
   assignAll,
   type AwakeShard,
-  indexOfShard,
   rejectReplaced,
   runningEndpoints,
   type ShardJob,
@@ -25,20 +24,12 @@ import {
 const READ_POLL_MS = 20;
 
 interface Move extends ShardJob {
-  /** The position of the source shard in the layout. */
-  readonly index: number;
   readonly source: AwakeShard;
   readonly target: AwakeShard;
 }
 
-export async function undoShard(
-  parts: ShardParts,
-  sharded: ShardJob,
-  name: string,
-  timeoutMs: number,
-): Promise<Switched> {
-  const { home, layout } = sharded;
-  const index = indexOfShard(sharded, name);
+export async function undoShard(parts: ShardParts, sharded: ShardJob): Promise<Switched> {
+  const { home, layout, index } = sharded;
   if (index === 0) {
     const message =
       `shard ${HOME_SHARD} is the home shard and cannot be undone: ` +
@@ -48,9 +39,9 @@ export async function undoShard(
   const branchAt = (at: number) => branchOfShard(parts.context.metadata, home, layout.shards[at]!);
   return withAwakeShard(parts, branchAt(index), (source) =>
     withAwakeShard(parts, branchAt(index - 1), async (target) => {
-      const move = { ...sharded, index, source, target };
+      const move = { ...sharded, source, target };
       try {
-        return await moveRows(parts, move, { action: `undo shard ${name}`, timeoutMs });
+        return await moveRows(parts, move);
       } catch (error) {
         await abandon(parts, move);
         throw error;
@@ -59,15 +50,11 @@ export async function undoShard(
   );
 }
 
-async function moveRows(
-  parts: ShardParts,
-  move: Move,
-  limit: { readonly action: string; readonly timeoutMs: number },
-): Promise<Switched> {
-  const { computeShards, storage } = parts.context;
+async function moveRows(parts: ShardParts, move: Move): Promise<Switched> {
+  const { metadata, computeShards, storage } = parts.context;
   const { home, layout, source, target } = move;
   const { first, end } = layout.shards[move.index]!;
-  await assignAll(parts, home);
+  await assignAll(parts, [home, ...servingShards(metadata, home)]);
   while (!(await computeShards.run(target.endpointId, layout.version, 'clean'))) rejectInterrupted(parts, move);
   const token = await computeShards.run(target.endpointId, layout.version, 'expectMove', { first, end });
   await computeShards.run(source.endpointId, layout.version, 'beginMove');
@@ -76,7 +63,7 @@ async function moveRows(
   // (`assign`) during the copy, because that would release the snapshot. Afterwards `assign` is harmless, because the
   // shard continues to record row changes.
   await catchUp(parts, move, token);
-  const switched = await untilSwitched(parts, source, limit, async () => {
+  const switched = await untilSwitched(parts, source, move, async () => {
     await move.job.step('drain');
     // Let the pageserver ingest the rows copied to the target shard now, so that the later pause of writes does not
     // have to wait for that.
@@ -84,7 +71,7 @@ async function moveRows(
     await catchUp(parts, move, token);
     return parts.branches.shardLocks.holdingLayout(home.id, () => moveBuckets(parts, move, token));
   });
-  await retire(parts, move, limit.timeoutMs);
+  await retire(parts, move);
   return switched;
 }
 
@@ -93,7 +80,7 @@ async function moveRows(
  * has passed. Reads may still be running, because the layout switch does not wait for single-statement reads that
  * already have their snapshot.
  */
-async function retire(parts: ShardParts, { source }: Move, timeoutMs: number): Promise<void> {
+async function retire(parts: ShardParts, { source, timeoutMs }: Move): Promise<void> {
   const { lifecycle, records, shards } = parts.endpoints;
   const { version } = shards.specOf(source.branch)!;
   const deadlineMs = performance.now() + timeoutMs;

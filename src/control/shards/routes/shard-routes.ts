@@ -3,7 +3,6 @@ import type { ShardList, ShardSummary } from '../../../api/v2/shards.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { within } from '../../../base/time-limit.ts';
 import type { Control } from '../../control.ts';
-import type { LayoutChange } from '../shards.ts';
 import { branchOfShard, currentLayout, type Shard } from '../../metadata/shard-layouts.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
 import type { ApiScope } from '../../routes/serve.ts';
@@ -12,15 +11,13 @@ const STATUS_TIMEOUT_MS = 3000;
 
 export function registerShards({ serve, control }: ApiScope): void {
   const { branches, shards, catalog, endpoints } = control;
-  type Params = { readonly project: string; readonly branch: string };
-  const list = ({ project, branch }: Params, hasSizes = true) =>
-    listShards(control, branches.get(project, branch), hasSizes);
-  // Omit the shard sizes from the response, because reading them can take longer than the shard operation itself.
-  const changed = async (params: Params, change: LayoutChange) => ({ ...(await list(params, false)), ...change });
+  // A layout change responds without the shard sizes, because reading them can take longer than the change itself.
+  const list = (home: BranchRow, hasSizes = true) => listShards(control, home, hasSizes);
 
-  serve('GET /projects/:project/branches/:branch/shards', ({ params }) => list(params));
+  serve('GET /projects/:project/branches/:branch/shards', ({ branch }) => list(branch));
 
-  serve('POST /projects/:project/branches/:branch/shards', async ({ params, body }) => {
+  serve('POST /projects/:project/branches/:branch/shards', async (request) => {
+    const { params, body } = request;
     const home = branches.ready(params.project, params.branch);
     await endpoints.catalogSync.refreshOrFail(home);
     const { key, sharded = [], reference = [], unsharded = [], functions = [] } = body;
@@ -33,26 +30,28 @@ export function registerShards({ serve, control }: ApiScope): void {
     if (control.merges.isBusy(home.project_id)) {
       throw new StrataError('locked', `a merge is running in project ${home.project_id}: try again when it has ended`);
     }
-    await shards.init(params.project, params.branch, database, { key, sharded, reference, unsharded, functions });
-    return list(params);
+    await shards.init(home, database, { key, sharded, reference, unsharded, functions });
+    return list(request.branch);
   });
 
-  serve('DELETE /projects/:project/branches/:branch/shards', async ({ params }) => {
-    await shards.remove(params.project, params.branch);
-    return list(params);
+  serve('DELETE /projects/:project/branches/:branch/shards', async (request) => {
+    await shards.remove(request.branch);
+    return list(request.branch);
   });
 
-  serve('POST /projects/:project/branches/:branch/shards/:shard/split', async ({ params, body }) =>
-    changed(params, await shards.split(params.project, params.branch, params.shard, body?.timeout_ms)),
-  );
+  serve('POST /projects/:project/branches/:branch/shards/:shard/split', async (request) => {
+    const change = await shards.change(request.branch, 'split', request.params.shard, request.body?.timeout_ms);
+    return { ...(await list(request.branch, false)), ...change };
+  });
 
-  serve('POST /projects/:project/branches/:branch/shards/:shard/undo', async ({ params, body }) =>
-    changed(params, await shards.undo(params.project, params.branch, params.shard, body?.timeout_ms)),
-  );
+  serve('POST /projects/:project/branches/:branch/shards/:shard/undo', async (request) => {
+    const change = await shards.change(request.branch, 'undo', request.params.shard, request.body?.timeout_ms);
+    return { ...(await list(request.branch, false)), ...change };
+  });
 
-  serve('POST /projects/:project/branches/:branch/shards/cleanup', async ({ params }) => {
-    await shards.cleanUp(params.project, params.branch);
-    return list(params);
+  serve('POST /projects/:project/branches/:branch/shards/cleanup', async (request) => {
+    await shards.cleanUp(request.branch);
+    return list(request.branch);
   });
 }
 
