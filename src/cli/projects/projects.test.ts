@@ -102,6 +102,6 @@ test('an extension for another major is compiled for the build that an upgrade w
     const { branch } = await world.control.projects.create({}, 'distribution');
     const targets = await targetsOf(context, { output: 'table', pgVersion: [18] }, true);
     assert.deepEqual(targets, [{ pgVersion: 18, pgBuild: expected }]);
-    assert.equal((await planBuildChange(world.control.context, branch, 18, undefined)).toBuild, expected);
+    assert.equal((await planBuildChange(world.control.context, branch, { pg_version: 18 })).toBuild, expected);
   }
 });

@@ -78,5 +78,5 @@ test('an upgrade is rejected if the new build is unknown', async () => {
   const { row, listing } = await projectOn(world, 'distribution');
   const context = listing(async (major) => (major === 17 ? [fallbackBuild('distribution')] : []));
   const config = { ...context.config, availablePgVersions: [17, 18] as const };
-  await assert.rejects(planBuildChange({ ...context, config }, row(), 18, undefined), { code: 'unavailable' });
+  await assert.rejects(planBuildChange({ ...context, config }, row(), { pg_version: 18 }), { code: 'unavailable' });
 });

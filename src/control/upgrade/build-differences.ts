@@ -1,6 +1,7 @@
 /** Compares the Postgres builds on the two sides of an upgrade or a change of build. */
 import type { BuildDifferences } from '../../api/agent.ts';
 import { deduplicatesBpchar, minorOf, type PgBuild } from '../../api/settings/pg-builds.ts';
+import type { UpgradeOptions } from '../../api/v2/branches.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { ControlContext } from '../core/context.ts';
 import { chooseAmong, knownBuilds } from '../core/pg-builds.ts';
@@ -27,8 +28,7 @@ const FALLBACK_NAMES = [null, 'npm', 'image'];
 export async function planBuildChange(
   context: ControlContext,
   { pg_version: from, pg_build: fromBuild }: BranchRow,
-  to: number,
-  requested: string | undefined,
+  { pg_version: to, pg_build: requested }: UpgradeOptions,
 ): Promise<BuildChange> {
   const ofSource = await knownBuilds(context, from);
   const ofTarget = from === to ? ofSource : await knownBuilds(context, to);

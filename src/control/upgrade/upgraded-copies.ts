@@ -16,7 +16,7 @@ import type { BranchParts } from '../branches/branch-parts.ts';
 import { isProductionHome } from '../core/production.ts';
 import { type Ownership, quotasCovering } from '../quotas/quota-records.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { rejection, rejectObstacles, roleWarningsOf, type Upgrade } from './upgrade-plan.ts';
+import { rejection, rejectObstacles, roleWarningsOf, type Upgrade, warningsOf } from './upgrade-plan.ts';
 import type { TemporaryScope } from '../branches/temporary-branches.ts';
 import { branchPointOf } from '../metadata/branch-versions.ts';
 
@@ -30,12 +30,13 @@ export interface UpgradedCopy {
  * visible to users.
  */
 export class UpgradedCopies implements Disposable {
+  /** The warnings about role privileges from the latest inspection of the cluster to upgrade. */
+  roleWarnings: readonly string[] = [];
   readonly #parts: BranchParts;
   readonly #upgrade: Upgrade;
   readonly #scope: TemporaryScope;
   readonly #result: Ownership;
   #extensions: UpgradeInventory['extensions'] = [];
-  #roleWarnings: readonly string[] = [];
 
   /** `result` describes the upgraded branch. The computes of the upgrade get its priority and its quotas. */
   constructor(parts: BranchParts, upgrade: Upgrade, result: Ownership = upgrade.branch) {
@@ -45,9 +46,10 @@ export class UpgradedCopies implements Disposable {
     this.#scope = parts.branches.temporary.scope('upgrade');
   }
 
-  /** The warnings about role privileges from the latest inspection of the cluster to upgrade. */
-  get roleWarnings(): readonly string[] {
-    return this.#roleWarnings;
+  /** Returns the current head of the branch to upgrade. */
+  async head(): Promise<BranchPoint> {
+    const { timeline_id: timelineId } = this.#upgrade.branch;
+    return { timelineId, lsn: await this.#parts.context.storage.headLsn(timelineId) };
   }
 
   /** Throws if a storage quota has no room for the upgraded branch. pg_upgrade shares the pages of user tables. */
@@ -59,37 +61,47 @@ export class UpgradedCopies implements Disposable {
   }
 
   /**
-   * Throws if the branch's data at `point` cannot be upgraded. To check, it creates an internal branch at `point`. That
-   * branch also keeps the history at `point` readable until this object is disposed.
+   * Throws if the branch cannot be upgraded, and otherwise resolves to the upgrade's warnings. It inspects the branch's
+   * own compute, because a copy would lack the branch's replication slots and enabled subscriptions.
    */
-  async inspect(point: BranchPoint): Promise<void> {
-    await this.#withSource(point, () => Promise.resolve());
+  async inspectBranch(): Promise<string[]> {
+    const { context, endpoints } = this.#parts;
+    const { metadata, computeAdmin } = context;
+    const { branch, to, toBuild, isStranded } = this.#upgrade;
+    const inventory = isStranded
+      ? await this.#onNewBuild(await this.head(), ({ endpointId }) => computeAdmin.upgradeInventory(endpointId))
+      : await endpoints.lifecycle.withAwakeCompute(branch, ({ id }) => computeAdmin.upgradeInventory(id));
+    await this.#accept(inventory);
+    const project = metadata.byId('projects', branch.project_id)!;
+    for (const endpoint of endpoints.records.ofBranch(branch.id)) {
+      await computeAdmin.checkSettings(to, endpoints.specs.pgSettings(project, endpoint), toBuild);
+    }
+    return warningsOf(this.#upgrade, inventory);
   }
 
   /**
-   * Throws if `inventory`, the description of the cluster to upgrade, shows an obstacle to the upgrade. Otherwise
-   * stores its extensions and its warnings about roles, for use when the upgraded branch is built.
+   * Throws if the branch's data at `point` cannot be upgraded, and otherwise runs `use` with a compute of the old
+   * Postgres version. Its internal branch keeps the history at `point` readable until this object is disposed.
    */
-  async accept(inventory: UpgradeInventory): Promise<void> {
-    await rejectObstacles(this.#parts.context, this.#upgrade, inventory);
-    this.#extensions = inventory.extensions;
-    this.#roleWarnings = roleWarningsOf(this.#upgrade, inventory);
+  async inspectSource(point: BranchPoint, use?: (spec: ComputeSpec) => Promise<unknown>): Promise<void> {
+    const { context, branches } = this.#parts;
+    const source = await branches.createAt(point, this.#scope.reserve());
+    const spec = this.#specOf(source);
+    await this.#withCompute(spec, async () => {
+      await this.#accept(await context.computeAdmin.upgradeInventory(spec.endpointId));
+      await use?.(spec);
+    });
   }
 
   /** Tries the major upgrade on the schema alone, without rows, to find errors while the branch is still running. */
-  async rehearse(job: Job, point: BranchPoint): Promise<void> {
+  async rehearse(job: Job): Promise<void> {
+    const { storage } = this.#parts.context;
     const { to: pgVersion, method, fromBuild, toBuild } = this.#upgrade;
+    const point = await this.head();
     await job.step('rehearse');
-    if (method === 'reindex') return this.#onNewBuild(point, (spec) => this.#checkBuild(job, spec));
-    if (method === 'dump') await this.#dump(job, point, this.#insert(point), false);
-    else
-      await this.#parts.context.storage.upgrades!.check({
-        pgVersion,
-        fromBuild,
-        toBuild,
-        ancestor: point,
-        signal: job.signal,
-      });
+    if (method === 'reindex') await this.#onNewBuild(point, (spec) => this.#checkBuild(job, spec));
+    else if (method === 'dump') await this.#dump(job, point, this.#insert(point), false);
+    else await storage.upgrades!.check({ pgVersion, fromBuild, toBuild, ancestor: point, signal: job.signal });
   }
 
   async create(job: Job, point: BranchPoint): Promise<UpgradedCopy> {
@@ -114,7 +126,7 @@ export class UpgradedCopies implements Disposable {
       if (method === 'reindex' || (method === 'pg_upgrade' && isMisread && toBuild !== null)) {
         const outdated = { ...differences, changesBpchar: method === 'reindex' && differences.changesBpchar };
         if (differences.changesIcu) notes = notes.filter((note) => !note.endsWith(REINDEX_FOR_ICU));
-        notes = [...notes, ...(await this.#until(job, spec, computeAdmin.rebuildIndexes(spec.endpointId, outdated)))];
+        notes = [...notes, ...(await this.#until(job, [spec], computeAdmin.rebuildIndexes(spec.endpointId, outdated)))];
       }
       await computes.suspend(spec.endpointId);
       await storage.endWrites(timelineId);
@@ -128,13 +140,18 @@ export class UpgradedCopies implements Disposable {
     return { id: copy.id, notes };
   }
 
-  /** Describes a branch that cannot start on its own build. */
-  inventoryOnNewBuild(point: BranchPoint): Promise<UpgradeInventory> {
-    return this.#onNewBuild(point, ({ endpointId }) => this.#parts.context.computeAdmin.upgradeInventory(endpointId));
-  }
-
   [Symbol.dispose](): void {
     this.#scope[Symbol.dispose]();
+  }
+
+  /**
+   * Throws if `inventory`, the description of the cluster to upgrade, shows an obstacle to the upgrade. Otherwise
+   * stores its extensions and its warnings about roles, for use when the upgraded branch is built.
+   */
+  async #accept(inventory: UpgradeInventory): Promise<void> {
+    await rejectObstacles(this.#parts.context, this.#upgrade, inventory);
+    this.#extensions = inventory.extensions;
+    this.roleWarnings = roleWarningsOf(this.#upgrade, inventory);
   }
 
   async #onNewBuild<T>(point: BranchPoint, use: (spec: ComputeSpec) => Promise<T>): Promise<T> {
@@ -147,7 +164,7 @@ export class UpgradedCopies implements Disposable {
   async #checkBuild(job: Job, spec: ComputeSpec): Promise<void> {
     const { computeAdmin } = this.#parts.context;
     const { method, differences, to, toBuild } = this.#upgrade;
-    const obstacles = await this.#until(job, spec, computeAdmin.buildObstacles(spec.endpointId, differences));
+    const obstacles = await this.#until(job, [spec], computeAdmin.buildObstacles(spec.endpointId, differences));
     if (obstacles.length === 0) return;
     const advice = `for a build with ICU and LZ4, ${completeBuildAdvice(to)}`;
     const reason =
@@ -157,9 +174,10 @@ export class UpgradedCopies implements Disposable {
     throw rejection(this.#upgrade, reason);
   }
 
-  /** Waits for work on a compute, and kills the compute if the job is cancelled. */
-  #until<T>(job: Job, { endpointId }: ComputeSpec, work: Promise<T>): Promise<T> {
-    return interruptible(job.signal, work, () => this.#parts.context.computes.kill(endpointId, false));
+  /** Waits for work on computes, and kills them if the job is cancelled. */
+  #until<T>(job: Job, specs: readonly ComputeSpec[], work: Promise<T>): Promise<T> {
+    const kill = ({ endpointId }: ComputeSpec) => this.#parts.context.computes.kill(endpointId, false);
+    return interruptible(job.signal, work, () => Promise.all(specs.map(kill)));
   }
 
   #insert(point: BranchPoint): BranchRow {
@@ -183,27 +201,12 @@ export class UpgradedCopies implements Disposable {
     const ancestor = await storage.ensureTemplate(pgVersion, to.pgBuild);
     await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor });
     try {
-      await this.#withSource(point, (from) => {
-        const copied = wakes.withMemory(to, () => merger.copySchema(from, to, withData));
-        return interruptible(job.signal, copied, () =>
-          Promise.all([from, to].map(({ endpointId }) => computes.kill(endpointId, false))),
-        );
-      });
+      const copyFrom = (from: ComputeSpec) => wakes.withMemory(to, () => merger.copySchema(from, to, withData));
+      await this.inspectSource(point, (from) => this.#until(job, [from, to], copyFrom(from)));
       await storage.endWrites(timelineId);
     } finally {
       await computes.kill(to.endpointId, true);
     }
-  }
-
-  /** Runs a compute of the old Postgres version at the point in history that is being upgraded. */
-  async #withSource(point: BranchPoint, use: (spec: ComputeSpec) => Promise<unknown>): Promise<void> {
-    const { context, branches } = this.#parts;
-    const source = await branches.createAt(point, this.#scope.reserve());
-    const spec = this.#specOf(source);
-    await this.#withCompute(spec, async () => {
-      await this.accept(await context.computeAdmin.upgradeInventory(spec.endpointId));
-      await use(spec);
-    });
   }
 
   #withCompute<T>(spec: ComputeSpec, use: () => Promise<T>): Promise<T> {

@@ -47,16 +47,17 @@ export class Upgrades {
 
   /** Reports what an upgrade of the branch's head would do, without changing anything. */
   async plan(branch: BranchRow, options: UpgradeOptions, isInPlace: boolean): Promise<UpgradeReport> {
-    if (isInPlace) requireAllowed(this.#parts.context.metadata, branch, 'upgrade');
-    const upgrade = this.#ofHead(branch, options, await this.#buildChange(branch, options));
+    const { context } = this.#parts;
+    if (isInPlace) requireAllowed(context.metadata, branch, 'upgrade');
+    const upgrade = this.#ofHead(branch, options, await planBuildChange(context, branch, options));
     using copies = new UpgradedCopies(this.#parts, upgrade);
-    const warnings = isInPlace ? await this.#inspect(upgrade, copies) : warningsOf(upgrade);
+    const warnings = isInPlace ? await copies.inspectBranch() : warningsOf(upgrade);
     return reportOf(upgrade, warnings, []);
   }
 
   async inPlace(branch: BranchRow, options: UpgradeOptions): Promise<RestoredBranch & Reported> {
     const { branches, context } = this.#parts;
-    const upgrade = this.#ofHead(branch, options, await this.#buildChange(branch, options));
+    const upgrade = this.#ofHead(branch, options, await planBuildChange(context, branch, options));
     branches.refuseNameInUse(branch.project_id, options.preserve_under_name);
     if (this.#running.has(branch.id))
       throw new StrataError('locked', `branch ${branch.name} is already being upgraded`);
@@ -64,8 +65,8 @@ export class Upgrades {
     const work = async (job: Job) => {
       using copies = new UpgradedCopies(this.#parts, upgrade);
       await copies.assertRoom(branch.timeline_id);
-      const warnings = await this.#inspect(upgrade, copies);
-      await copies.rehearse(job, await this.#headOf(branch));
+      const warnings = await copies.inspectBranch();
+      await copies.rehearse(job);
       const { id, notes } = await this.#switch(job, upgrade, copies, options.preserve_under_name);
       const [upgraded, backup] = [branches.get(branch.project_id, branch.id), branches.get(branch.project_id, id)];
       const analyzed = upgrade.method === 'reindex' ? [] : await this.#analyze(job, upgraded);
@@ -97,7 +98,7 @@ export class Upgrades {
     const parent = branches.ready(project.id, options.parent_id ?? branches.defaultBranch(project.id).id);
     const point = await branches.points.find(parent, { lsn: options.parent_lsn, timestamp: options.parent_timestamp });
     if (point.branch.pg_version === to) return undefined;
-    const change = await this.#buildChange(point.branch, { pg_version: to });
+    const change = await planBuildChange(context, point.branch, { pg_version: to });
     const upgrade = chooseMethod(context, { ...change, branch: parent, from: point.branch.pg_version, to }, method);
     if (point.branch.follow_method === 'physical') throw refusal('upgrade_copy', 'physical', `branch ${parent.name}`);
     if (!point.isHead) requireAllowed(metadata, point.keeper, 'upgrade_past');
@@ -114,7 +115,7 @@ export class Upgrades {
       const source = { timelineId: point.branch.timeline_id, lsn: point.lsn };
       await copies.assertRoom(source.timelineId);
       // Check the source for obstacles to the upgrade. With dump and restore, `create` does this itself.
-      if (upgrade.method === 'pg_upgrade') await copies.inspect(source);
+      if (upgrade.method === 'pg_upgrade') await copies.inspectSource(source);
       const { id, notes } = await copies.create(job, source);
       const created = metadata.transaction(() => {
         job.commit();
@@ -155,36 +156,9 @@ export class Upgrades {
     });
   }
 
-  #buildChange(branch: BranchRow, { pg_version: to, pg_build: pgBuild }: UpgradeOptions): Promise<BuildChange> {
-    return planBuildChange(this.#parts.context, branch, to, pgBuild);
-  }
-
   #ofHead(branch: BranchRow, { pg_version: to, upgrade_method: method }: UpgradeOptions, change: BuildChange): Upgrade {
     this.#parts.branches.shardLocks.rejectBusy(branch);
     return chooseMethod(this.#parts.context, { ...change, branch, from: branch.pg_version, to }, method);
-  }
-
-  async #headOf({ timeline_id: timelineId }: BranchRow): Promise<BranchPoint> {
-    return { timelineId, lsn: await this.#parts.context.storage.headLsn(timelineId) };
-  }
-
-  /**
-   * Throws if the branch cannot be upgraded, and otherwise resolves to the upgrade's warnings. It inspects the branch's
-   * own compute, because a copy would lack the branch's replication slots and enabled subscriptions.
-   */
-  async #inspect(upgrade: Upgrade, copies: UpgradedCopies): Promise<string[]> {
-    const { context, endpoints } = this.#parts;
-    const { metadata, computeAdmin } = context;
-    const { branch, to, toBuild, isStranded } = upgrade;
-    const inventory = isStranded
-      ? await copies.inventoryOnNewBuild(await this.#headOf(branch))
-      : await endpoints.lifecycle.withAwakeCompute(branch, ({ id }) => computeAdmin.upgradeInventory(id));
-    await copies.accept(inventory);
-    const project = metadata.byId('projects', branch.project_id)!;
-    for (const endpoint of endpoints.records.ofBranch(branch.id)) {
-      await computeAdmin.checkSettings(to, endpoints.specs.pgSettings(project, endpoint), toBuild);
-    }
-    return warningsOf(upgrade, inventory);
   }
 
   /**
@@ -210,9 +184,9 @@ export class Upgrades {
     // meanwhile, that endpoint is stopped too and `prepare` runs again.
     const prepare = async (): Promise<void> => {
       await storage.endWrites(branch.timeline_id);
-      head ??= await this.#headOf(branch);
+      head ??= await copies.head();
       copy ??= await copies.create(job, head);
-      if ((await this.#headOf(branch)).lsn === head.lsn) return;
+      if ((await copies.head()).lsn === head.lsn) return;
       throw rejection(upgrade, 'a new endpoint wrote to it meanwhile; try again');
     };
     const exchange = (): void => {

@@ -49,7 +49,7 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
     }
     const pgVersion = branch?.pg_version ?? parent.pg_version;
     const needsBuild = pgVersion !== parent.pg_version && endpoints.some((each) => each.settings !== undefined);
-    const pgBuild = needsBuild ? (await planBuildChange(context, parent, pgVersion, undefined)).toBuild : null;
+    const pgBuild = needsBuild ? (await planBuildChange(context, parent, { pg_version: pgVersion })).toBuild : null;
     const postgres = pgVersion === parent.pg_version ? parent : { pg_version: pgVersion, pg_build: pgBuild };
     const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, postgres, each)));
     const expiresAt = limitedExpiry(access.key, branch?.expires_at, context.now(), parent.expires_at);
