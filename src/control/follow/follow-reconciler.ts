@@ -11,12 +11,9 @@ import { within } from '../../base/time-limit.ts';
 import type { ServerIdentity } from '../../follow/source/source-objects.ts';
 import type { FollowRow } from '../metadata/metadata.ts';
 import { lastFollowOf } from '../metadata/follows.ts';
-import type { Branches } from '../branches/branches.ts';
-import type { DeletedProjects } from '../projects/deleted-projects.ts';
 import type { FollowedSource, FollowRecords } from './follow-records.ts';
-import { FollowRun, type RunParts } from './follow-run.ts';
+import { type FollowParts, FollowRun } from './follow-run.ts';
 import { describeLeftover, LeftoverSlots } from './leftover-slots.ts';
-import { slotOwner } from './slot-ownership.ts';
 import { SlotWatch } from './slot-watch.ts';
 
 /**
@@ -33,14 +30,9 @@ export interface SourceChange {
   readonly hasSlot: boolean;
 }
 
-interface ReconcilerParts extends RunParts {
-  readonly branches: Branches;
-  readonly deletedProjects: DeletedProjects;
-}
-
 export class FollowReconciler {
   readonly leftovers: LeftoverSlots;
-  readonly #parts: ReconcilerParts;
+  readonly #parts: FollowParts;
   readonly #records: FollowRecords;
   readonly #runs = new Map<string, FollowRun>();
   /** The IDs of the follows whose engine a request has stopped, and that must not start again yet. */
@@ -54,7 +46,7 @@ export class FollowReconciler {
   readonly #outsideRequests = AsyncLocalStorage.snapshot();
   #isClosed = false;
 
-  constructor(parts: ReconcilerParts, records: FollowRecords) {
+  constructor(parts: FollowParts, records: FollowRecords) {
     this.#parts = parts;
     this.#records = records;
     this.leftovers = new LeftoverSlots(parts.context, records);
@@ -168,8 +160,7 @@ export class FollowReconciler {
     if (row.method === 'logical' && this.#records.branchOf(row)?.state !== 'ready') return;
     const run = this.#outsideRequests(() => {
       const watch =
-        this.#watches.get(row.id) ??
-        new SlotWatch(row.id, this.#records, this.leftovers, slotOwner(this.#parts.context, row.id));
+        this.#watches.get(row.id) ?? new SlotWatch(this.#parts.context, row.id, this.#records, this.leftovers);
       this.#watches.set(row.id, watch);
       const started = new FollowRun(this.#parts, this.#records, row, watch);
       if (row.copied_at === null) this.#recordCopy(row, started);

@@ -18,6 +18,7 @@ export interface NewCopy {
   readonly method: FollowMethod;
   readonly source: FollowedSource;
   readonly exclusions: FollowExclusions;
+  readonly copyJobs?: number | null;
 }
 
 type RecordsContext = Pick<ControlContext, 'metadata' | 'secrets' | 'now'>;
@@ -46,7 +47,7 @@ export class FollowRecords {
     return this.#context.metadata.get(visibleBranch(id));
   }
 
-  insert(branch: BranchRow, { method, source, exclusions }: NewCopy, copyJobs: number | null = null): FollowRow {
+  insert(branch: BranchRow, { method, source, exclusions, copyJobs = null }: NewCopy): FollowRow {
     const id = `strata_${randomBytes(8).toString('hex')}`;
     const row = {
       ...{ id, project_id: branch.project_id, branch_id: branch.id, timeline_id: branch.timeline_id, method },

@@ -20,11 +20,13 @@ import {
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { formatBytes, formatProgress } from '../../base/format.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 import { readyFrom } from '../branches/branch-row.ts';
-import type { ControlContext } from '../core/context.ts';
 import { DEFAULT_DATABASE_NAME, DEFAULT_ROLE_NAME, isClusterDatabase } from '../core/identifiers.ts';
-import type { Endpoints } from '../endpoints/endpoints.ts';
+import type { PastBranches } from '../history/past-branches.ts';
 import type { FollowRow } from '../metadata/metadata.ts';
+import type { DeletedProjects } from '../projects/deleted-projects.ts';
+import type { Projects } from '../projects/projects.ts';
 import { deviationRecorder } from './deviations.ts';
 import { exclusionsOf, type FollowRecords } from './follow-records.ts';
 import { platformFacts } from './platform-facts.ts';
@@ -35,9 +37,10 @@ import { loadSourceCode } from './source-code.ts';
 
 const EPOCH_CHECK_INTERVAL_MS = 600_000;
 
-export interface RunParts {
-  readonly context: ControlContext;
-  readonly endpoints: Endpoints;
+export interface FollowParts extends BranchParts {
+  readonly projects: Projects;
+  readonly deletedProjects: DeletedProjects;
+  readonly pastBranches: PastBranches;
 }
 
 export class FollowRun {
@@ -50,7 +53,7 @@ export class FollowRun {
   contentNotes: readonly string[] | undefined;
   /** Resolves when the engine has stopped and will not run again. Never rejects. */
   readonly done: Promise<void>;
-  readonly #parts: RunParts;
+  readonly #parts: FollowParts;
   readonly #records: FollowRecords;
   readonly #row: FollowRow;
   readonly #stopping = new AbortController();
@@ -66,7 +69,7 @@ export class FollowRun {
   /** True if the primary may be running in an earlier epoch of transaction IDs than the recorded one. */
   #needsRestart = false;
 
-  constructor(parts: RunParts, records: FollowRecords, row: FollowRow, watch: SlotWatch, retries = new Retries()) {
+  constructor(parts: FollowParts, records: FollowRecords, row: FollowRow, watch: SlotWatch, retries = new Retries()) {
     this.#retries = retries;
     this.#parts = parts;
     this.#records = records;
@@ -192,7 +195,7 @@ export class FollowRun {
       await lifecycle.temporary.withWriter(branch, ({ id }) => lifecycle.suspendIf(id, async () => true));
       this.#needsRestart = false;
     }
-    const target = { database: targetDatabase(source), ownerName: DEFAULT_ROLE_NAME };
+    const target = { database: targetDatabase(row.method, source), ownerName: DEFAULT_ROLE_NAME };
     return endpoints.lifecycle.withAwakeCompute(
       branch,
       ({ id }) => this.#run({ ...spec, target: { ...target, endpointId: id } }),
@@ -288,7 +291,7 @@ export function describeFinding({ message, fix }: FollowFinding): string {
   return fix === undefined ? message : `${message} (${fix})`;
 }
 
-/** Returns the name of the database that the logical method fills. `postgres` belongs to the platform. */
-export function targetDatabase({ dbname = '' }: SourceConnection): string {
-  return isClusterDatabase(dbname) ? DEFAULT_DATABASE_NAME : dbname;
+/** Returns the name of the source's database in the branch. In a logical copy, `postgres` belongs to the platform. */
+export function targetDatabase(method: FollowRow['method'], { dbname = '' }: SourceConnection): string {
+  return method === 'logical' && isClusterDatabase(dbname) ? DEFAULT_DATABASE_NAME : dbname;
 }

@@ -79,13 +79,14 @@ export function followMetrics(parts: StatusParts): Metric[] {
   const safe = each((follow) => follow.safe_wal_bytes);
   const failing = each((follow) => Number(follow.failing_since !== undefined));
   const stopped = each((follow) => Number(follow.state === 'stopped'));
+  const leftovers = parts.follows.reconciler.leftovers.all();
   return [
     gauge('strata_follow_lag_seconds', 'How far each followed branch is behind its source', lags),
     gauge('strata_follow_retained_wal_bytes', 'WAL that each source keeps for the slot of its branch', retained),
     gauge('strata_follow_safe_wal_bytes', 'Further WAL that each source can keep before the slot is lost', safe),
     gauge('strata_follow_failing', '1 if following is interrupted by an error and is being retried', failing),
     gauge('strata_follow_stopped', '1 if following needs a new copy, as after the loss of the slot', stopped),
-    gauge('strata_follow_leftover_slots', 'Slots that Strata could not yet drop in a source', leftovers(parts).length),
+    gauge('strata_follow_leftover_slots', 'Slots that Strata could not yet drop in a source', leftovers.length),
   ];
 }
 
@@ -99,7 +100,7 @@ export function examineFollows(parts: StatusParts, access: Access): Finding[] {
     if (awaited !== undefined) problems.push([awaitedStandbysProblem(awaited), START_THE_STANDBYS]);
     return problems.map(([problem, next]) => ({ about, problem, next_step: next, is_mended: false }));
   });
-  const left = leftovers(parts).map((row) => ({
+  const left = parts.follows.reconciler.leftovers.all().map((row) => ({
     about: `slot ${row.slot_name} in ${row.source_label}`,
     problem: describeLeftover(row).reason,
     next_step: leftoverAdvice(row),
@@ -138,10 +139,6 @@ function slotNotes({ reconciler }: Follows, { id, project_id: projectId }: Follo
     notes.push(`${problem}; if its disk is filling up, run there: ${removalSql(id)}`);
   }
   return notes;
-}
-
-function leftovers({ follows }: StatusParts) {
-  return follows.reconciler.leftovers.all();
 }
 
 function stateOf(row: FollowRow): Follow['state'] {

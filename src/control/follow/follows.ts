@@ -4,7 +4,7 @@
  */
 import { AsyncResource } from 'node:async_hooks';
 import type { Job } from '../../api/jobs/job.ts';
-import type { CutoverOptions, CutoverResult, SummarizeCopy } from '../../api/follow/follower.ts';
+import type { CutoverOptions, SummarizeCopy } from '../../api/follow/follower.ts';
 import type {
   ExclusionNames,
   FollowChange,
@@ -24,38 +24,19 @@ import { protectionOf } from '../access/restriction.ts';
 import { DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
 import { replicaOf } from '../endpoints/replicas.ts';
 import { CUT_OVER, followOf, lastFollowOf, uncopiedError } from '../metadata/follows.ts';
-import type { PastBranches } from '../history/past-branches.ts';
 import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
 import { requireClusterVersion } from '../metadata/settings.ts';
-import type { DeletedProjects } from '../projects/deleted-projects.ts';
-import type { Projects } from '../projects/projects.ts';
 import { deviationRecorder } from './deviations.ts';
 import { FollowReconciler } from './follow-reconciler.ts';
-import { exclusionsOf, FollowRecords, type NewCopy, slotServerOf } from './follow-records.ts';
-import { describeFinding, type FollowRun, targetDatabase } from './follow-run.ts';
-import { replaceTimeline } from './new-copy.ts';
+import { exclusionsOf, FollowRecords, slotServerOf } from './follow-records.ts';
+import { describeFinding, type FollowParts, type FollowRun, targetDatabase } from './follow-run.ts';
+import { type PlannedCopy, replaceTimeline } from './new-copy.ts';
 import { platformFacts } from './platform-facts.ts';
 import { loadSourceCode } from './source-code.ts';
-import { addLibraries, availableLibraries, startJobs } from './source-libraries.ts';
-import type { BranchParts } from '../branches/branch-parts.ts';
+import { addLibraries, startJobs } from './source-libraries.ts';
 
 const CLUSTER_VERSION = 8;
 const OLD_SOURCE_TIMEOUT_MS = 10_000;
-
-export interface FollowParts extends BranchParts {
-  readonly projects: Projects;
-  readonly deletedProjects: DeletedProjects;
-  readonly pastBranches: PastBranches;
-}
-
-interface Plan {
-  readonly copy: NewCopy;
-  readonly report: FollowCheck;
-  readonly pgVersion: number;
-  readonly pgBuild: string | null;
-  /** The libraries to preload. */
-  readonly libraries: readonly string[];
-}
 
 export class Follows {
   readonly records: FollowRecords;
@@ -98,7 +79,8 @@ export class Follows {
     requireClusterVersion(metadata, CLUSTER_VERSION, 'follow a source');
     const { name, restricted = true } = request;
     const asked = await checkRequestOf(request);
-    const { copy, report, pgVersion, pgBuild, libraries } = await this.#plan(asked);
+    const { copy, report } = await this.#plan(asked);
+    const { pgVersion, pgBuild } = copy;
     const isLogical = copy.method === 'logical';
     const template = isLogical ? await context.storage.ensureTemplate(pgVersion, pgBuild) : undefined;
     let row: FollowRow | undefined;
@@ -111,9 +93,9 @@ export class Follows {
         if (this.list().some((each) => projects.get(each.project_id).name === name)) {
           throw new StrataError('conflict', `project ${name} already follows a source: choose another name`);
         }
-        row = this.records.insert(branch, copy, request.copy_jobs);
-        addLibraries(metadata, branch.project_id, libraries);
-        catalog.insertDatabase(branch.id, databaseOf(copy), DEFAULT_ROLE_NAME);
+        row = this.records.insert(branch, { ...copy, copyJobs: request.copy_jobs });
+        addLibraries(metadata, branch.project_id, copy.libraries);
+        catalog.insertDatabase(branch.id, copy.database, DEFAULT_ROLE_NAME);
         metadata.update('branches', branch.id, {
           ...protectionOf(metadata, { restricted }),
           follow_method: copy.method,
@@ -183,7 +165,7 @@ export class Follows {
   /** Starts a new copy in the background. `exclusions` replaces the previous ones. */
   copyAgain(projectId: string, exclusions: ExclusionNames | undefined, copyJobs?: number): Promise<Leftover[]> {
     return this.#exclusively(projectId, 'a new copy', async (row, branch) => {
-      const { copy, pgVersion, pgBuild, libraries } = await this.#plan({
+      const { copy } = await this.#plan({
         source: this.records.sourceOf(row),
         method: row.method,
         pgVersion: row.method === 'logical' ? branch.pg_version : undefined,
@@ -191,21 +173,15 @@ export class Follows {
         ...(branch.pg_build !== null && { present: { pgVersion: branch.pg_version, pgBuild: branch.pg_build } }),
         exclusions: exclusions ?? exclusionNamesOf(row),
       });
-      const onSwapped = (swapped: BranchRow): void => {
-        this.records.end(row.id);
-        addLibraries(this.#parts.context.metadata, projectId, libraries);
-        this.records.insert(swapped, copy, copyJobs ?? row.copy_jobs);
-      };
-      const empty = { pgVersion, pgBuild, database: databaseOf(copy), onSwapped };
-      await this.#withEngineStopped(row, branch, () => replaceTimeline(this.#parts, row, empty));
+      const next = { ...copy, copyJobs: copyJobs ?? row.copy_jobs };
+      await this.#withEngineStopped(row, branch, () => replaceTimeline(this.#parts, row, next));
       return this.reconciler.settle(projectId);
     });
   }
 
   /** Ends following only if `acceptedNotes` has every note of the verification, such as a table that is left out. */
   cutover(projectId: string, options: CutoverOptions, acceptedNotes: readonly string[], signal: AbortSignal) {
-    type Result = CutoverResult & { readonly left: Leftover[] };
-    return this.#exclusively(projectId, 'a cutover', async (row, branch): Promise<Result> => {
+    return this.#exclusively(projectId, 'a cutover', async (row, branch) => {
       const run = this.reconciler.runOf(row.id);
       if (row.stopped_at !== null || run === undefined) {
         const reason = row.stop_message ?? 'try again in a moment';
@@ -254,15 +230,11 @@ export class Follows {
    */
   unfollow(projectId: string): Promise<{ left: Leftover[]; isProjectDeleted: boolean }> {
     return this.#exclusively(projectId, 'unfollow', async (row, branch) => {
-      const isUncopied = await this.#withEngineStopped(row, branch, async () => {
-        if (this.records.find(row.id)!.copied_at !== null) {
-          await this.#makeWritable(row, branch);
-          return false;
-        }
-        this.records.stop(row.id, 'cancelled', 'the copy was cancelled');
-        return true;
+      await this.#withEngineStopped(row, branch, async () => {
+        if (this.records.find(row.id)!.copied_at !== null) await this.#makeWritable(row, branch);
+        else this.records.stop(row.id, 'cancelled', 'the copy was cancelled');
       });
-      const isProjectDeleted = isUncopied && this.reconciler.cancelCopy(projectId);
+      const isProjectDeleted = this.reconciler.cancelCopy(projectId);
       return { left: await this.reconciler.settle(projectId), isProjectDeleted };
     });
   }
@@ -324,7 +296,7 @@ export class Follows {
   }
 
   /** Runs the check. Throws `bad-request` with its obstacles if no method is possible. */
-  async #plan(request: CheckRequest): Promise<Plan> {
+  async #plan(request: CheckRequest): Promise<{ copy: PlannedCopy; report: FollowCheck }> {
     const { report, exclusions, libraries: needed } = await this.#check(request);
     if (report.method === undefined) {
       const obstacles = report.methods[0]!.findings.filter(({ kind }) => kind === 'obstacle');
@@ -334,8 +306,11 @@ export class Follows {
     const source = { connection: request.source, label: report.source };
     const pgVersion = report.pg_version!;
     const pgBuild = report.pg_build ?? null;
-    const libraries = await availableLibraries(this.#parts.context, pgVersion, pgBuild, needed);
-    return { copy: { method: report.method, source, exclusions }, report, pgVersion, pgBuild, libraries };
+    const { computeAdmin } = this.#parts.context;
+    const available = needed.length === 0 ? [] : await computeAdmin.preloadLibraries(pgVersion, pgBuild);
+    const libraries = needed.filter((name) => available.some((each) => each.name === name));
+    const database = targetDatabase(report.method, request.source);
+    return { copy: { method: report.method, source, exclusions, pgVersion, pgBuild, database, libraries }, report };
   }
 }
 
@@ -373,8 +348,4 @@ async function checkRequestOf(request: FollowCheckRequest): Promise<CheckRequest
     pgBuild: request.pg_build,
     exclusions: request.exclude ?? {},
   };
-}
-
-function databaseOf({ method, source: { connection } }: NewCopy): string {
-  return method === 'logical' ? targetDatabase(connection) : connection['dbname']!;
 }

@@ -11,20 +11,22 @@ import { db } from '../metadata/query.ts';
 import { DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
 import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
+import { FollowRecords, type NewCopy } from './follow-records.ts';
+import { addLibraries } from './source-libraries.ts';
 
-export interface EmptyTimeline {
+export interface PlannedCopy extends NewCopy {
   readonly pgVersion: number;
   readonly pgBuild: string | null;
   readonly database: string;
-  /** Called in the transaction that swaps the timelines. */
-  readonly onSwapped: (branch: BranchRow) => void;
+  /** The libraries to preload. */
+  readonly libraries: readonly string[];
 }
 
-/** Replaces the timeline of a followed branch with an empty one. The engine must have stopped. */
-export async function replaceTimeline(parts: BranchParts, follow: FollowRow, empty: EmptyTimeline): Promise<void> {
+/** Replaces the timeline of a followed branch with an empty one, and its follow with `copy`. Stop the engine first. */
+export async function replaceTimeline(parts: BranchParts, follow: FollowRow, copy: PlannedCopy): Promise<void> {
   const { metadata, storage } = parts.context;
   const branch = metadata.byId('branches', follow.branch_id)!;
-  const { pgVersion, pgBuild } = empty;
+  const { pgVersion, pgBuild } = copy;
   // For the physical method, the engine creates the timeline itself.
   const ancestor = follow.method === 'logical' ? await storage.ensureTemplate(pgVersion, pgBuild) : undefined;
   using scope = parts.branches.temporary.scope('follow');
@@ -37,11 +39,11 @@ export async function replaceTimeline(parts: BranchParts, follow: FollowRow, emp
   await parts.endpoints.catalogSync.restoreStopped(
     [branch],
     async () => (branch.state === 'ready' ? storage.endWrites(branch.timeline_id) : undefined),
-    () => swap(parts, follow, other, empty),
+    () => swap(parts, follow, other, copy),
   );
 }
 
-function swap({ context, catalog, branches }: BranchParts, follow: FollowRow, other: BranchRow, empty: EmptyTimeline) {
+function swap({ context, catalog, branches }: BranchParts, follow: FollowRow, other: BranchRow, copy: PlannedCopy) {
   const { metadata, now } = context;
   const at = now();
   const branch = branches.get(follow.project_id, follow.branch_id);
@@ -62,8 +64,11 @@ function swap({ context, catalog, branches }: BranchParts, follow: FollowRow, ot
   // The empty timeline has only the project's role, which keeps its password.
   metadata.run(db.deleteFrom('roles').where('branch_id', '=', branch.id).where('name', '<>', DEFAULT_ROLE_NAME));
   metadata.run(db.deleteFrom('databases').where('branch_id', '=', branch.id));
-  catalog.insertDatabase(branch.id, empty.database, DEFAULT_ROLE_NAME);
+  catalog.insertDatabase(branch.id, copy.database, DEFAULT_ROLE_NAME);
   catalog.markPasswordsPending(branch.id);
   updateProjectVersion(metadata, branch.id);
-  empty.onSwapped(metadata.byId('branches', branch.id)!);
+  const records = new FollowRecords(context);
+  records.end(follow.id);
+  addLibraries(metadata, follow.project_id, copy.libraries);
+  records.insert(metadata.byId('branches', branch.id)!, copy);
 }

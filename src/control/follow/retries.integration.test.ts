@@ -6,7 +6,7 @@ import type { Follower } from '../../api/follow/follower.ts';
 import { readSourceConnection } from '../../follow/source/source-connection.ts';
 import type { FollowRow } from '../metadata/metadata.ts';
 import type { FollowRecords } from './follow-records.ts';
-import { FollowRun, type RunParts } from './follow-run.ts';
+import { type FollowParts, FollowRun } from './follow-run.ts';
 import type { LeftoverSlots } from './leftover-slots.ts';
 import { Retries } from './retries.ts';
 import { SlotWatch } from './slot-watch.ts';
@@ -65,8 +65,9 @@ test('following stops if its first copy keeps failing after partial progress', {
     storage: { setRetention: async () => {}, physicalFollower: { run } },
   };
   const retries = new Retries({ failureCount: 3, failingMs: 0, retainedBytes: 1e6 });
-  const watch = new SlotWatch(row.id, records, {} as LeftoverSlots);
-  await new FollowRun({ context } as unknown as RunParts, records, row, watch, retries).done;
+  const parts = { context } as unknown as FollowParts;
+  const watch = new SlotWatch(parts.context, row.id, records, {} as LeftoverSlots);
+  await new FollowRun(parts, records, row, watch, retries).done;
   watch.close();
   assert.match(stops.join('\n'), /^strata_test failing Strata stopped following .* MB of WAL .*: the copy failed$/);
 });

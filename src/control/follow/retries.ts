@@ -9,17 +9,11 @@ const COPY_DELAY_MS_MAX = 300_000;
 const STABLE_MS = 60_000;
 
 /** Following is abandoned when all of these limits are reached without a successful recovery in between. */
-export interface FailureLimits {
-  readonly failureCount: number;
-  readonly failingMs: number;
-  readonly retainedBytes: number;
-}
-
-const LIMITS: FailureLimits = { failureCount: 5, failingMs: 600_000, retainedBytes: 10 * 1024 ** 3 };
+const LIMITS = { failureCount: 5, failingMs: 600_000, retainedBytes: 10 * 1024 ** 3 };
 
 export class Retries {
   delayMs = 0;
-  readonly #limits: FailureLimits;
+  readonly #limits: typeof LIMITS;
   #failureCount = 0;
   #sinceMs: number | undefined;
 

@@ -9,7 +9,6 @@ import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { StoreOwnership } from '../core/store-ownership.ts';
-import { Settings } from '../metadata/settings.ts';
 import { loadSourceCode } from './source-code.ts';
 
 /** What slot-watch.ts has seen in the source. */
@@ -18,13 +17,6 @@ export interface SlotView {
   readonly unusedMs: number;
   readonly ownedAtMs: number;
   readonly isTakenOver: boolean;
-}
-
-/** This platform as the owner of a slot (follow/source/owner-marker.ts). */
-export interface SlotOwner {
-  readonly epoch: number;
-  /** True if an earlier platform has had the slot, which therefore needs a marker. */
-  readonly isInherited: boolean;
 }
 
 export const TAKEN_OVER =
@@ -37,12 +29,6 @@ const UNUSED_MS = 20_000;
 const STALLED_MS = 10_000;
 const UPLOAD_TIMEOUT_MS = 5_000;
 const POLL_MS = 250;
-
-export function slotOwner({ ownership, metadata }: ControlContext, name: string): SlotOwner | undefined {
-  if (ownership === undefined) return undefined;
-  const inherited = new Settings(metadata).get('inherited-slots')?.split(',') ?? [];
-  return { epoch: ownership.epoch, isInherited: inherited.includes(name) };
-}
 
 /** Throws unless this platform may open the slot. */
 export async function assertMayOpen(context: ControlContext, watch: SlotView, isCopied: boolean): Promise<void> {

@@ -8,9 +8,11 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { within } from '../../base/time-limit.ts';
 import type { ServerIdentity, SlotState } from '../../follow/source/source-objects.ts';
+import type { ControlContext } from '../core/context.ts';
+import { Settings } from '../metadata/settings.ts';
 import { type FollowRecords, slotServerOf } from './follow-records.ts';
 import type { LeftoverSlots } from './leftover-slots.ts';
-import { type SlotOwner, type SlotView, TAKEN_OVER } from './slot-ownership.ts';
+import { type SlotView, TAKEN_OVER } from './slot-ownership.ts';
 import { loadSourceCode } from './source-code.ts';
 
 const POLL_MS = 2_000;
@@ -29,7 +31,7 @@ export class SlotWatch implements SlotView {
   isTakenOver = false;
   /** Called while the engine must not run: it would be a synchronous standby, or read another platform's slot. */
   onObstacle: (problem: string) => void = () => {};
-  readonly #owner: SlotOwner | undefined;
+  readonly #context: ControlContext;
   /** The sessions that have tried to place the marker. A failure is not repeated, because the source logs each. */
   readonly #marking = new WeakSet<Client>();
   readonly #id: string;
@@ -38,8 +40,8 @@ export class SlotWatch implements SlotView {
   #polling = new AbortController();
   #session: Client | undefined;
 
-  constructor(id: string, records: FollowRecords, leftovers: LeftoverSlots, owner?: SlotOwner) {
-    this.#owner = owner;
+  constructor(context: ControlContext, id: string, records: FollowRecords, leftovers: LeftoverSlots) {
+    this.#context = context;
     this.#id = id;
     this.#records = records;
     this.#leftovers = leftovers;
@@ -100,7 +102,8 @@ export class SlotWatch implements SlotView {
   async #read(session: Client, signal: AbortSignal): Promise<void> {
     const { readSlot, identifyServer, isOtherServer, findSynchronousProblem } = await loadSourceCode();
     const slot = await readSlot(session, this.#id);
-    if (this.#owner !== undefined) await this.#checkOwner(session, this.#owner, slot !== undefined);
+    const { ownership } = this.#context;
+    if (ownership !== undefined) await this.#checkOwner(session, ownership.epoch, slot !== undefined);
     const before = slotServerOf(this.#records.find(this.#id)!);
     // Within a session, only a promotion changes the server's identity.
     const isSettled = this.isCurrent && this.slot !== undefined && before?.isStandby === false;
@@ -121,8 +124,10 @@ export class SlotWatch implements SlotView {
     if (problem !== undefined) this.onObstacle(problem);
   }
 
-  async #checkOwner(session: Client, { epoch, isInherited }: SlotOwner, hasSlot: boolean): Promise<void> {
+  async #checkOwner(session: Client, epoch: number, hasSlot: boolean): Promise<void> {
     const { markOwner, readOwner } = await loadSourceCode();
+    // A slot that an earlier platform has had needs a marker (follow/source/owner-marker.ts).
+    const isInherited = new Settings(this.#context.metadata).get('inherited-slots')?.split(',').includes(this.#id);
     // The recovery may not have reached the source, and a marker does not survive a failover.
     if (isInherited && hasSlot && !this.#marking.has(session)) {
       this.#marking.add(session);

@@ -1,22 +1,10 @@
 /** Gives a followed project the preloaded libraries that its extensions need, and starts its jobs at the cutover. */
 import type { PgSettings } from '../../api/settings/endpoint-settings.ts';
 import { JOB_SCHEDULER, JOB_WAKES_CLUSTER_VERSION, WAKE_FOR_JOBS } from '../../api/settings/preload-libraries.ts';
-import type { ControlContext } from '../core/context.ts';
 import { preloadLibrariesOf } from '../endpoints/compute-specs.ts';
 import { ownSettingsOf, unknownNextJob } from '../endpoints/pg-settings.ts';
 import type { EndpointRow, Metadata } from '../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
-
-/** Returns those of the libraries that a project may preload. */
-export async function availableLibraries(
-  { computeAdmin }: ControlContext,
-  pgVersion: number,
-  pgBuild: string | null,
-  names: readonly string[],
-): Promise<string[]> {
-  const available = names.length === 0 ? [] : await computeAdmin.preloadLibraries(pgVersion, pgBuild);
-  return names.filter((name) => available.some((each) => each.name === name));
-}
 
 /** Adds libraries to those that the project preloads. Call it in a transaction. */
 export function addLibraries(metadata: Metadata, projectId: string, names: readonly string[]): void {

@@ -1,14 +1,13 @@
 /** API routes for following an outside Postgres. Only admins can make Strata connect to an address. */
-import type { Follow, Login } from '../../../api/v2/follow/follows.ts';
+import type { Follow } from '../../../api/v2/follow/follows.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
-import type { Control } from '../../control.ts';
 import { DEFAULT_ROLE_NAME } from '../../core/identifiers.ts';
 import { describeFollow } from '../follow-status.ts';
-import { type Credentials, prepareLogins } from '../logins.ts';
 import type { FollowRow } from '../../metadata/metadata.ts';
 import { remoteHostOf, whileConnected } from '../../routes/answers.ts';
 import type { ApiScope } from '../../routes/serve.ts';
+import { prepareLogins } from './logins.ts';
 
 const CUTOVER_TIMEOUT_SECONDS = 300;
 const BYPASS_WARNING =
@@ -77,13 +76,11 @@ export function registerFollows({ serve, control }: ApiScope): void {
     const { left, tableCount, notes } = await follows.cutover(params.project, options, accepted, signal);
     const warnings = [BYPASS_WARNING];
     // The cutover has happened, so a failure from here on must not look like its failure.
-    const logins = await setPasswords()
-      .then((roles) => roles.map((role) => loginOf(control, params.project, role, remoteHostOf(request))))
-      .catch((error: Error) => {
-        const hint = 'use "strata connection-string --role", or ALTER ROLE … PASSWORD';
-        warnings.push(`could not give the roles their connection strings (${error.message}): ${hint}`);
-        return [];
-      });
+    const logins = await setPasswords(remoteHostOf(request)).catch((error: Error) => {
+      const hint = 'use "strata connection-string --role", or ALTER ROLE … PASSWORD';
+      warnings.push(`could not give the roles their connection strings (${error.message}): ${hint}`);
+      return [];
+    });
     return { follow: current(params.project), left_in_source: left, table_count: tableCount, notes, logins, warnings };
   });
 
@@ -93,12 +90,4 @@ export function registerFollows({ serve, control }: ApiScope): void {
     const follow = isProjectDeleted ? { ...before, state: 'ended' as const } : current(params.project);
     return { follow, left_in_source: left, is_project_deleted: isProjectDeleted };
   });
-}
-
-function loginOf(control: Control, projectId: string, credentials: Credentials, remoteHost: string | undefined): Login {
-  const { branchId, role, database, password } = credentials;
-  const endpoint = control.endpointFor(projectId, branchId);
-  const uriOf = (isPooled: boolean): string =>
-    control.connectionUri(endpoint, role, database, { remoteHost, isPooled, passwordOf: () => password });
-  return { role, connection_uri: uriOf(false), pooled_connection_uri: uriOf(true) };
 }

@@ -2,42 +2,34 @@
  * Gives passwords to the roles that came from a followed source. The logical method cannot read the source's passwords,
  * and a child of a physical copy must not keep them.
  */
-import { StrataError } from '../../base/errors.ts';
-import { isDiscarded } from '../../postgres/auth/passwords.ts';
-import { DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
-import { type NewRole, prepareRole } from '../endpoints/catalog.ts';
-import { lastFollowOf } from '../metadata/follows.ts';
-import type { BranchRow, RoleRow } from '../metadata/metadata.ts';
-import { targetDatabase } from './follow-run.ts';
-import type { FollowParts, Follows } from './follows.ts';
-import { loadSourceCode } from './source-code.ts';
-
-type Parts = Pick<FollowParts, 'context' | 'catalog' | 'endpoints' | 'branches'> & { readonly follows: Follows };
-
-export interface Credentials {
-  readonly branchId: string;
-  readonly role: string;
-  readonly database: string;
-  readonly password: string | undefined;
-}
+import type { Login } from '../../../api/v2/follow/follows.ts';
+import { StrataError } from '../../../base/errors.ts';
+import { isDiscarded } from '../../../postgres/auth/passwords.ts';
+import type { Control } from '../../control.ts';
+import { DEFAULT_ROLE_NAME } from '../../core/identifiers.ts';
+import { type NewRole, prepareRole } from '../../endpoints/catalog.ts';
+import { lastFollowOf } from '../../metadata/follows.ts';
+import type { BranchRow, RoleRow } from '../../metadata/metadata.ts';
+import { targetDatabase } from '../follow-run.ts';
+import { loadSourceCode } from '../source-code.ts';
 
 /** Generates a password for a login role of a followed project that has none, so that it has a connection string. */
-export async function providePassword(parts: Parts, branch: BranchRow, name: string): Promise<void> {
-  const { context, catalog } = parts;
+export async function providePassword(control: Control, branch: BranchRow, name: string): Promise<void> {
+  const { context, catalog } = control;
   if (!lastFollowOf(context.metadata, branch.project_id) || !catalog.storesPasswords(branch.project_id)) return;
   const needsOne = (): boolean => hasNoPassword(catalog.loginRole(branch.id, name));
   if (!needsOne()) return;
   const role = await prepareRole(name);
   if (needsOne()) context.metadata.transaction(() => catalog.setPassword(branch, role, true));
-  await parts.endpoints.catalogSync.applyCatalog(branch);
+  await control.endpoints.catalogSync.applyCatalog(branch);
 }
 
 /**
  * Checks the operator's passwords and computes the verifiers, while the application still runs. Call the result after
- * the cutover: it sets the passwords, and returns the login roles with those that are known.
+ * the cutover: it sets the passwords, and returns the login roles' connection strings, with the known passwords.
  */
-export async function prepareLogins(parts: Parts, projectId: string, passwords: ReadonlyMap<string, string>) {
-  const { context, catalog, endpoints, branches, follows } = parts;
+export async function prepareLogins(control: Control, projectId: string, passwords: ReadonlyMap<string, string>) {
+  const { context, catalog, endpoints, branches, follows } = control;
   const follow = follows.get(projectId);
   const current = (): BranchRow => branches.get(projectId, follow.branch_id);
   if (follow.ended_at !== null) {
@@ -75,15 +67,18 @@ export async function prepareLogins(parts: Parts, projectId: string, passwords: 
     if (roles.length > 0) await endpoints.catalogSync.applyCatalog(current());
   };
 
-  return async (): Promise<Credentials[]> => {
+  return async (remoteHost: string | undefined): Promise<Login[]> => {
     // The compute's start then sets the passwords of the known roles, which shortens the application's pause.
     if (follow.method === 'logical') await setPasswords();
     await endpoints.catalogSync.refreshOrFail(current());
     await setPasswords();
-    const database = follow.method === 'logical' ? targetDatabase(source) : source['dbname']!;
+    const database = targetDatabase(follow.method, source);
     return loginRoles().map((row) => {
       const password = given.get(row.name)?.password ?? catalog.password(row);
-      return { branchId: follow.branch_id, role: row.name, database, password };
+      const endpoint = control.endpointFor(projectId, follow.branch_id);
+      const uriOf = (isPooled: boolean): string =>
+        control.connectionUri(endpoint, row.name, database, { remoteHost, isPooled, passwordOf: () => password });
+      return { role: row.name, connection_uri: uriOf(false), pooled_connection_uri: uriOf(true) };
     });
   };
 }
