@@ -6,6 +6,7 @@ import type { InspectedSource, InspectedTable, MaskInspection, MaskJob } from '.
 import { rejectProblems } from '../../api/v2/masks/problems.ts';
 import { joinName, parseRule, splitName } from '../../api/masks/rules-document.ts';
 import type { MaskRules } from '../../api/masks/rules.ts';
+import { byImportance } from '../../api/masks/suggestions.ts';
 import type { MaskedTable, MaskProblem, MaskWarning, PreviewOptions, RulesPreview } from '../../api/v2/masks/masks.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
@@ -29,15 +30,15 @@ const [CHECK_STEP_MS, TRIAL_MS] = [15_000, 10_000];
 const CHECK_SECRET = 'the secret with which rules are checked';
 
 /**
- * Describes a branch's tables and checks rules against them. By default, the samples are original values, and the
- * secret is random.
+ * Describes a branch's tables and checks rules against them. By default, there are no rules and no samples, and
+ * the secret is random. Samples are original values.
  */
 export function inspect(
   parts: MaskParts,
   state: SourceState,
-  request: Omit<MaskInspection, 'secret'> & { readonly secret?: string },
+  request: Partial<MaskInspection> = {},
 ): Promise<InspectedSource> {
-  const inspection = { secret: randomUUID(), withOriginals: true, ...request };
+  const inspection = { rules: NO_RULES, sampleRowCount: 0, secret: randomUUID(), withOriginals: true, ...request };
   return withComputeAt(parts, state, (id) => parts.context.masker.inspect(id, inspection), request.trial !== undefined);
 }
 
@@ -57,7 +58,7 @@ export function withComputeAt<T>(
 
 /** Returns the problems that the rules have with the source. */
 export async function problemsOf(parts: MaskParts, state: SourceState, rules: MaskRules): Promise<MaskProblem[]> {
-  const { problems, tables } = await inspect(parts, state, { rules, sampleRowCount: 0 });
+  const { problems, tables } = await inspect(parts, state, { rules });
   return [...problems, ...keptKeys(rules, tables)];
 }
 
@@ -67,7 +68,7 @@ export async function tryRules(parts: MaskParts, state: SourceState, rules: Mask
     ({ branch, mask }) => mask.source_branch_id === state.source.id && branch.state !== 'init',
   );
   const trial = { withSearches: true, stepMs: CHECK_STEP_MS, isMasked };
-  const found = await inspect(parts, state, { rules, sampleRowCount: 0, secret: CHECK_SECRET, trial });
+  const found = await inspect(parts, state, { rules, secret: CHECK_SECRET, trial });
   const untried = rules.databases.map(({ name: database }): MaskWarning => {
     const message = `database ${database} was not tried on a sample: finish the upgrade of the cluster`;
     return { kind: 'incomplete', database, message };
@@ -88,10 +89,26 @@ export async function previewOf(
     throw new StrataError('bad-request', `invalid name ${JSON.stringify(options.name)}: ${hint}`);
   }
   const rule = options.rule === undefined ? undefined : parseRule(options.rule, ['rule']);
-  const request = { rules, sampleRowCount: 0, withOriginals };
-  const { preview } = await inspect(parts, state, { ...request, preview: { database, name, rule, rowCount } });
+  const asked = { database, name, rule, rowCount };
+  const { preview } = await inspect(parts, state, { rules, withOriginals, preview: asked });
   if (preview !== undefined) return preview;
   throw new StrataError('conflict', 'cannot preview rules yet: finish the upgrade of the cluster');
+}
+
+/** Drafts rules, and lists the decisions that remain. `rules` has only the seeds of a reference, if there is one. */
+export async function suggestions(parts: MaskParts, state: SourceState, rules: MaskRules) {
+  const { suggestions: tables } = await inspect(parts, state, { rules, isDraft: true });
+  if (tables === undefined) {
+    const problem = `cannot draft rules for branch ${state.source.name}, because its host runs an earlier release`;
+    throw new StrataError('conflict', `${problem}: finish the upgrade of the cluster, and try again`);
+  }
+  const columns = tables.flatMap(({ database, schema, name: table, columns, is_empty: isEmpty }) =>
+    isEmpty === true ? [] : columns.map((column) => ({ ...column, place: { database, schema, table } })),
+  );
+  const decisions = byImportance(columns).map(({ place, name, risk, doubt }) => ({
+    ...{ ...place, column: name, risk: risk!, reason: doubt! },
+  }));
+  return { tables: [...tables], decisions };
 }
 
 /** Returns the rules, or throws with their problems. A rule for a column that does not exist does no harm. */
@@ -104,18 +121,8 @@ export async function checkedRules(parts: MaskParts, state: SourceState, rules: 
 export async function tryCopy(parts: MaskParts, state: SourceState, job: MaskJob): Promise<void> {
   const { rules, secret, maskVersion = 1, atMs } = job;
   const trial = { withSearches: false, stepMs: TRIAL_MS };
-  rejectProblems(
-    (
-      await inspect(parts, state, {
-        rules,
-        secret,
-        maskVersion,
-        ...(atMs !== undefined && { atMs }),
-        sampleRowCount: 0,
-        trial,
-      })
-    ).problems,
-  );
+  const { problems } = await inspect(parts, state, { rules, secret, maskVersion, atMs, trial });
+  rejectProblems(problems);
 }
 
 /**

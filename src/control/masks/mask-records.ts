@@ -4,39 +4,23 @@ import type { AcceptedTexts, ReviewedTable } from '../../api/masker/masker.ts';
 import type { MaskRules, MaskVersion } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
-import type { ControlContext } from '../core/context.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
 import { IS_VISIBLE } from '../metadata/conditions.ts';
-import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
 import type { BranchRow, Metadata, Row } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
-
-export type MaskRow = Row<'masked_branches'>;
 
 /** The parts of the control plane that masked branches use. */
 export type MaskParts = DiffParts;
 
 export interface Masked {
   readonly branch: BranchRow;
-  readonly mask: MaskRow;
+  readonly mask: Row<'masked_branches'>;
 }
 
 /** A state of a source branch, and a time at which it was the source's head. */
 export interface SourceState extends BranchPoint {
   readonly source: BranchRow;
   readonly atMs: number;
-}
-
-/** Returns the masked branch, or throws if the branch is not masked. */
-export function maskedBranch(metadata: Metadata, branch: BranchRow): Masked {
-  const mask = hasMaskedTimeline(branch) ? metadata.byId('masked_branches', branch.id) : undefined;
-  if (mask !== undefined) return { branch, mask };
-  const parent = metadata.byId('branches', branch.parent_id);
-  const next =
-    parent?.init_source === 'masked'
-      ? `refresh its parent ${parent.name}, and then reset this branch`
-      : 'create one with "strata branches create NAME --masked RULES"';
-  throw new StrataError('bad-request', `branch ${branch.name} is not a masked branch: ${next}`);
 }
 
 /** Returns the masked branches that can be refreshed, oldest first. */
@@ -87,14 +71,6 @@ export function storeRules(metadata: Metadata, id: string, rules: MaskRules, rev
     { rules: JSON.stringify(rules), review: JSON.stringify(review) },
   ];
   if (was.rules !== is.rules || was.review !== is.review) metadata.update('masking_rules', id, is);
-}
-
-export function secretOf({ secrets }: ControlContext, { id, sealed_secret: sealed }: MaskRow): string {
-  return secrets.open(sealed, secretContext(id));
-}
-
-export function secretContext(branchId: string): string {
-  return `masking secret ${branchId}`;
 }
 
 /** Returns the source of a masked branch, or throws if it was deleted. */

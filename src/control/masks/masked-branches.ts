@@ -24,7 +24,7 @@ import { usableMaskVersion } from '../core/rules-gate.ts';
 import { hasTransactionEnded } from '../merge/fast-forward-check.ts';
 import { lastRetained } from '../merge/merge-base.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';
-import { isUnsettled } from '../metadata/managed-branches.ts';
+import { hasMaskedTimeline, isUnsettled } from '../metadata/managed-branches.ts';
 import type { BranchRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';
 import { requireClusterVersion } from '../metadata/settings.ts';
 import { applyNewRules, correctsAttempt } from './attempted-rules.ts';
@@ -35,11 +35,8 @@ import { INTERRUPTED, interruptedCopy } from './interrupted-copy.ts';
 import {
   headOfSource,
   type Masked,
-  maskedBranch,
   maskedBranches,
   type MaskParts,
-  secretContext,
-  secretOf,
   sourceOf,
   type SourceState,
   storedReview,
@@ -56,8 +53,7 @@ const UNKNOWN_COLUMNS =
   'the source was upgraded, copied again or replaced, so a renamed column cannot be recognized: ' +
   'check that each rule "keep" still names the right column, then refresh with --accept-replaced';
 
-export interface MaskedCreateOptions extends Pick<BranchCreateOptions, 'name' | 'expires_at' | 'annotation'> {
-  readonly protected?: boolean;
+interface MaskedCreateOptions extends Pick<BranchCreateOptions, 'name' | 'protected' | 'expires_at' | 'annotation'> {
   readonly refreshSeconds?: number | null | undefined;
 }
 
@@ -67,11 +63,6 @@ export interface RefreshOptions {
   readonly isFull?: boolean | undefined;
   readonly acceptsReplaced?: boolean | undefined;
   readonly onProgress?: ((text: string) => void) | undefined;
-}
-
-export interface Refreshed {
-  readonly run: MaskRun;
-  readonly operationId: string;
 }
 
 export class MaskedBranches {
@@ -128,8 +119,18 @@ export class MaskedBranches {
     requireAllowed(metadata, source, 'mask');
   }
 
+  /** Returns the masked branch, or throws if the branch is not masked. */
   get(projectId: string, branchId: string): Masked {
-    return maskedBranch(this.#parts.context.metadata, this.#parts.branches.get(projectId, branchId));
+    const { metadata } = this.#parts.context;
+    const branch = this.#parts.branches.get(projectId, branchId);
+    const mask = hasMaskedTimeline(branch) ? metadata.byId('masked_branches', branch.id) : undefined;
+    if (mask !== undefined) return { branch, mask };
+    const parent = metadata.byId('branches', branch.parent_id);
+    const next =
+      parent?.init_source === 'masked'
+        ? `refresh its parent ${parent.name}, and then reset this branch`
+        : 'create one with "strata branches create NAME --masked RULES"';
+    throw new StrataError('bad-request', `branch ${branch.name} is not a masked branch: ${next}`);
   }
 
   /** Like `get`, but also throws for a masked copy that clients can write. */
@@ -141,7 +142,7 @@ export class MaskedBranches {
   }
 
   /** Brings the branch up to date with its source, after any refresh of it that is already running. */
-  async refresh({ project_id: projectId, id }: BranchRow, options: RefreshOptions = {}): Promise<Refreshed> {
+  async refresh({ project_id: projectId, id }: BranchRow, options: RefreshOptions = {}) {
     const { metadata, operations } = this.#parts.context;
     const isFirst = this.refreshable(projectId, id).branch.state === 'init' && !this.#locks.isBusy(id);
     const job = operations.job(operations.begin(isFirst ? 'mask_copy' : 'mask_refresh', { projectId, branchId: id }));
@@ -272,14 +273,15 @@ export class MaskedBranches {
     const lineage = parts.branches.points.lineageOf(state.source);
     let review = storedReview(metadata, branch.id);
     if (branch.state === 'init' && (review === undefined || options.rules !== undefined)) {
-      review ??= { lineage, tables: (await inspect(parts, state, { rules, sampleRowCount: 0 })).reviewedTables };
+      review ??= { lineage, tables: (await inspect(parts, state, { rules })).reviewedTables };
       // Store the rules now, so that the copy can continue after a crash. An earlier attempt had other rules.
       storeRules(metadata, branch.id, rules, { ...review, copy: undefined });
     }
     if (review?.lineage !== lineage && !acceptsReplaced) throw new StrataError('conflict', UNKNOWN_COLUMNS);
     let maskVersion = review?.maskVersion;
+    const secret = context.secrets.open(mask.sealed_secret, secretContext(mask.id));
     const job = {
-      ...{ rules, secret: secretOf(context, mask), acceptsReplaced, maskVersion, atMs: state.atMs },
+      ...{ rules, secret, acceptsReplaced, maskVersion, atMs: state.atMs },
       ...{ previousRules: previousRules ?? rules, reviewedTables: review?.tables ?? [] },
       acceptedTexts: review?.acceptedTexts,
     };
@@ -331,6 +333,10 @@ export class MaskedBranches {
     }
     return { ...(await copy()), copy_reason: reason };
   }
+}
+
+function secretContext(branchId: string): string {
+  return `masking secret ${branchId}`;
 }
 
 function runOf(method: MaskRun['method'], outcome?: MaskOutcome): MaskRun {

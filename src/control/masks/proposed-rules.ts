@@ -115,7 +115,7 @@ function replaced<T>(items: readonly T[], old: T | undefined, item: T): T[] {
 }
 
 async function namesIn(parts: MaskParts, state: SourceState): Promise<Set<string>> {
-  const { tables } = await inspect(parts, state, { rules: NO_RULES, sampleRowCount: 0 });
+  const { tables } = await inspect(parts, state);
   const namesOf = ({ database, schema, name: table, columns }: InspectedTable) =>
     [undefined, ...columns.map(({ name }) => name)].map((column) => nameOf({ database, schema, table, column }));
   return new Set(tables.flatMap(namesOf));

@@ -9,12 +9,11 @@ import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
 import { requestEntry } from '../../audit/request-audit.ts';
 import { acceptRules } from '../../core/rules-gate.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
-import { checkedRules, maskedTables, NO_RULES, previewOf, problemsOf, tryRules } from '../inspection.ts';
+import { checkedRules, maskedTables, NO_RULES, previewOf, problemsOf, suggestions, tryRules } from '../inspection.ts';
 import { lostMasks } from '../lost-masks.ts';
 import { headOfSource, maskedBranches, sourceOf, type SourceState, storedRules } from '../mask-records.ts';
 import { purgeDerived } from '../purge.ts';
 import { requireReference, rulesForDraft, rulesForTrial, rulesWithReference, withReference } from '../reference.ts';
-import { suggestions } from '../suggestions.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
 import { branchCreateFields, rejectUnsupportedFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
@@ -115,11 +114,8 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
     const rulesFor = async (state: SourceState) => {
       const stored = storedRules(metadata, masked.branch.id);
       const rules = rereads ? requireReference(given ?? stored) : given!;
-      return checkedRules(
-        control,
-        state,
-        await withReference(control, access, state, rules, rereads ? undefined : stored),
-      );
+      const seeded = await withReference(control, access, state, rules, rereads ? undefined : stored);
+      return checkedRules(control, state, seeded);
     };
     const options = {
       rules: given !== undefined || rereads ? rulesFor : undefined,

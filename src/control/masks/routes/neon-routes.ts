@@ -7,7 +7,7 @@ import { StrataError } from '../../../base/errors.ts';
 import type { Access } from '../../access/access.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
-import { inspect, NO_RULES } from '../inspection.ts';
+import { inspect } from '../inspection.ts';
 import { type Masked, sourceOf, type SourceState } from '../mask-records.ts';
 import { maskingOf } from '../mask-status.ts';
 import { completeRules, translateRule } from '../neon-rules.ts';
@@ -51,7 +51,7 @@ export function registerAnonymizedBranches({ serve, show, control }: ApiScope): 
     const started = Promise.withResolvers<void>();
     const complete = async (state: SourceState) => {
       started.resolve();
-      return completeRules(rules, (await inspect(control, state, { rules: NO_RULES, sampleRowCount: 0 })).tables);
+      return completeRules(rules, (await inspect(control, state)).tables);
     };
     const refreshed = masks.refresh(branch, { rules: complete }).finally(started.resolve);
     operations.inBackground(`anonymization of branch ${branch.id}`, refreshed);
@@ -59,7 +59,7 @@ export function registerAnonymizedBranches({ serve, show, control }: ApiScope): 
   };
 
   serve('POST /projects/:project/branch_anonymized', async ({ project, body, access }) => {
-    const { branch_create: create = {}, masking_rules: rules = [], annotation_value: annotation } = body ?? {};
+    const { branch_create: create = {}, masking_rules: rules = [] } = body ?? {};
     const { branch: asked = {}, endpoints = [] } = create;
     const sourceId = asked.parent_id ?? branches.defaultBranch(project.id).id;
     access.requireOnBranch('masks.manage', project.id, sourceId);
@@ -73,13 +73,9 @@ export function registerAnonymizedBranches({ serve, show, control }: ApiScope): 
     rules.forEach(translateRule);
     const source = branches.ready(project.id, sourceId);
     const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, source, each)));
+    const annotation = body?.annotation_value ?? create.annotation_value;
     const { id } = metadata.transaction(() => {
-      const branch = masks.create(
-        project,
-        source,
-        { ...asked, annotation: annotation ?? create.annotation_value ?? {} },
-        checked,
-      );
+      const branch = masks.create(project, source, { ...asked, annotation }, checked);
       metadata.update('masking_rules', branch.id, { neon_rules: JSON.stringify(rules) });
       return branch;
     });
