@@ -24,7 +24,6 @@ import { StrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import { isLoopback } from '../base/net/addresses.ts';
 import { Branches, purgeProject } from './branches/branches.ts';
-import { CatalogChanges, type RoleChange } from './branches/catalog-changes.ts';
 import { SchemaBranches } from './branches/schema-branches.ts';
 import { ApiKeys } from './core/api-keys.ts';
 import { AuditLog } from './core/audit-log.ts';
@@ -112,7 +111,6 @@ export class Control implements WakeService {
   readonly upgrades: Upgrades;
   readonly endpoints: Endpoints;
   readonly catalog: Catalog;
-  readonly catalogChanges: CatalogChanges;
   readonly operations: Operations;
   readonly apiKeys: ApiKeys;
   readonly quotaReport: QuotaReport;
@@ -142,7 +140,6 @@ export class Control implements WakeService {
     const { storageQuotas, computeQuotas } = this.endpoints.lifecycle;
     storageQuotas.purge = (branch) => this.deletedBranches.purge(branch, 'quota');
     this.quotaReport = new QuotaReport(context.metadata, storageQuotas, computeQuotas);
-    this.catalogChanges = new CatalogChanges(this);
     this.schemaBranches = new SchemaBranches(this);
     this.snapshots = new Snapshots(this);
     this.projects = new Projects(this);
@@ -339,7 +336,7 @@ export class Control implements WakeService {
   }
 
   /** Gives the role a new random password. A running compute accepts it once the returned operation has finished. */
-  async resetPassword(projectId: string, branchId: string, roleName: string): Promise<Required<RoleChange>> {
+  async resetPassword(projectId: string, branchId: string, roleName: string) {
     const { metadata, operations } = this.context;
     await this.endpoints.catalogSync.refreshOrWake(this.branches.changeable(projectId, branchId));
     this.catalog.loginRole(branchId, roleName);
@@ -354,7 +351,7 @@ export class Control implements WakeService {
       `password change of role ${roleName}`,
       this.endpoints.catalogSync.applyCatalog(branch, operationId),
     );
-    return { role: this.catalog.role(branchId, roleName), password: renewed.password, operationIds: [operationId] };
+    return { role: this.catalog.role(branchId, roleName), password: renewed.password, operationId };
   }
 
   /**

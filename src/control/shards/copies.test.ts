@@ -6,6 +6,7 @@ import { DECLARATION, shardedShop } from '../../../test/harness/sharded-shop.ts'
 import type { Branch } from '../../api/v2/branches.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
+import { changeCatalog, createRole } from '../branches/catalog-changes.ts';
 import { restoreBranch } from '../history/restores.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { sweepShards } from './sweep.ts';
@@ -185,7 +186,7 @@ test('a new sharded branch is removed if creating a shard fails, and resumed aft
 test('restores and deletions are rejected during a shard split, while branching only waits', async () => {
   await using world = new World();
   const shop = await shardedShop(world);
-  const { branches, catalogChanges, deletedBranches } = world.control;
+  const { branches, deletedBranches } = world.control;
   world.metadata.update('branches', shop.branchId, { is_default: 0 });
   const waiting: Promise<unknown>[] = [];
   world.shards.before = async (name) => {
@@ -199,7 +200,7 @@ test('restores and deletions are rejected during a shard split, while branching 
     const source = world.computes.clusters.get(shop.row().timeline_id)!;
     for (const { timelineId } of world.computes.specs.values()) world.computes.clusters.set(timelineId, source);
     waiting.push(branches.create(shop.project, { parent_id: shop.branchId, name: 'copy' }, []));
-    waiting.push(catalogChanges.createRole(shop.project.id, shop.branchId, { name: 'ann', no_login: true }));
+    waiting.push(createRole(world.control, shop.row(), { name: 'ann', no_login: true }));
   };
   await shop.split('s1');
   await Promise.all(waiting);
@@ -207,7 +208,7 @@ test('restores and deletions are rejected during a shard split, while branching 
   const hasRole = () =>
     world.computes.clusters.get(shop.shards()[0]!.timeline_id)!.roles.some(({ name }) => name === 'ann');
   assert(hasRole());
-  await catalogChanges.deleteRole(shop.project.id, shop.branchId, 'ann');
+  await changeCatalog(world.control, shop.row(), { kind: 'drop-role', name: 'ann' });
   assert(!hasRole());
 });
 

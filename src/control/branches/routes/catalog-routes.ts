@@ -1,44 +1,70 @@
 /**
  * API routes for the roles and databases of a branch. Each request first refreshes them from the cluster, because SQL
- * can change them too.
+ * can change them too. Roles and databases that belong to Postgres or Strata cannot be created or changed.
  */
-import type { DatabaseChange, RoleChange } from '../catalog-changes.ts';
-import type { Control } from '../../control.ts';
-import type { BranchRow } from '../../metadata/metadata.ts';
+import { StrataError } from '../../../base/errors.ts';
+import { changeCatalog, createRole } from '../catalog-changes.ts';
+import { assertDatabaseName, assertRoleName, isClusterDatabase, isReservedRole } from '../../core/identifiers.ts';
+import type { ListedDatabase } from '../../endpoints/catalog.ts';
+import type { BranchRow, RoleRow } from '../../metadata/metadata.ts';
+import { clusterVersionObstacle } from '../../metadata/settings.ts';
 import { remoteHostOf } from '../../routes/answers.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 
+const GRANTS_CLUSTER_VERSION = 10;
+
 export function registerCatalog({ serve, show, control }: ApiScope): void {
-  const { catalog, catalogChanges } = control;
-  const roleChanged = ({ role, password, operationIds }: RoleChange) => ({
+  const { catalog, branches, endpoints, context } = control;
+  const roleChanged = (role: RoleRow, operationId: string, password?: string) => ({
     role: shapes.role(role, password),
-    operations: show.operations(operationIds),
+    operations: show.operations([operationId]),
   });
-  const databaseChanged = ({ database, operationIds }: DatabaseChange) => ({
+  const databaseChanged = (database: ListedDatabase, operationIds: readonly string[]) => ({
     database: shapes.database(database),
     operations: show.operations(operationIds),
   });
+  /** Refreshes the control plane's copy of the branch's Postgres roles and databases, and returns the branch's ID. */
+  const refreshedId = async (branch: BranchRow): Promise<string> => {
+    await endpoints.catalogSync.refreshOrWake(branch);
+    return branch.id;
+  };
+  /** Returns the branch for a change. Unlike a read, a change fails if the refresh does. */
+  const branchToChange = async (params: { project: string; branch: string; database?: string }) => {
+    const branch = branches.changeable(params.project, params.branch);
+    await endpoints.catalogSync.refreshOrFail(branch);
+    const { database } = params;
+    if (database !== undefined && isClusterDatabase(database)) throw belongsToPlatform('database', database);
+    return branch;
+  };
 
   serve('GET /projects/:project/branches/:branch/roles', async ({ branch }) => ({
-    roles: catalog.roles(await refreshedId(control, branch)).map((row) => shapes.role(row)),
+    roles: catalog.roles(await refreshedId(branch)).map((row) => shapes.role(row)),
   }));
 
-  serve('POST /projects/:project/branches/:branch/roles', async ({ params, body }) =>
-    roleChanged(await catalogChanges.createRole(params.project, params.branch, body.role)),
-  );
+  serve('POST /projects/:project/branches/:branch/roles', async ({ params, body: { role } }) => {
+    assertRoleName(role.name);
+    const branch = branches.changeable(params.project, params.branch);
+    const { operationId, password } = await createRole(control, branch, role);
+    return roleChanged(catalog.role(branch.id, role.name), operationId, password);
+  });
 
   serve('GET /projects/:project/branches/:branch/roles/:role', async ({ params, branch }) => ({
-    role: shapes.role(catalog.role(await refreshedId(control, branch), params.role)),
+    role: shapes.role(catalog.role(await refreshedId(branch), params.role)),
   }));
 
   serve('DELETE /projects/:project/branches/:branch/roles/:role', async ({ params }, reply) => {
-    const deleted = await catalogChanges.deleteRole(params.project, params.branch, params.role);
-    return deleted === undefined ? reply.code(204).send() : roleChanged(deleted);
+    const { role: name } = params;
+    const branch = await branchToChange(params);
+    const role = catalog.roles(branch.id).find((each) => each.name === name);
+    if (role === undefined && isReservedRole(name)) throw belongsToPlatform('role', name);
+    if (role === undefined) return reply.code(204).send();
+    const operationId = await unlessGone(changeCatalog(control, branch, { kind: 'drop-role', name }));
+    return operationId === undefined ? reply.code(204).send() : roleChanged(role, operationId);
   });
 
   serve('GET /projects/:project/branches/:branch/roles/:role/reveal_password', async ({ params, branch }) => ({
-    password: control.knownPassword(await refreshedId(control, branch), params.role),
+    password: control.knownPassword(await refreshedId(branch), params.role),
   }));
 
   // An extension to Neon's API: with `database_name`, the response includes the connection string. For a project that
@@ -51,42 +77,86 @@ export function registerCatalog({ serve, show, control }: ApiScope): void {
       const options = { remoteHost: remoteHostOf(request), passwordOf: () => password };
       return control.connectionUri(control.endpointFor(project, branch), role, database, options);
     };
-    await control.endpoints.catalogSync.refreshOrWake(control.branches.changeable(project, branch));
+    await endpoints.catalogSync.refreshOrWake(branches.changeable(project, branch));
     // Build the connection string once before the password is reset, so that invalid arguments are rejected first.
     connection(undefined);
-    const reset = await control.resetPassword(project, branch, role);
-    return { ...roleChanged(reset), connection_uri: connection(reset.password) };
+    const { role: row, operationId, password } = await control.resetPassword(project, branch, role);
+    return { ...roleChanged(row, operationId, password), connection_uri: connection(password) };
   });
 
   serve('GET /projects/:project/branches/:branch/databases', async ({ branch }) => ({
-    databases: catalog.databases(await refreshedId(control, branch)).map(shapes.database),
+    databases: catalog.databases(await refreshedId(branch)).map(shapes.database),
   }));
 
-  serve('POST /projects/:project/branches/:branch/databases', async ({ params, body }) =>
-    databaseChanged(await catalogChanges.createDatabase(params.project, params.branch, body.database)),
-  );
-
-  serve('GET /projects/:project/branches/:branch/databases/:database', async ({ params, branch }) => ({
-    database: shapes.database(catalog.database(await refreshedId(control, branch), params.database)),
-  }));
-
-  serve('PATCH /projects/:project/branches/:branch/databases/:database', async ({ params, body }) => {
-    const { project, branch, database } = params;
-    return databaseChanged(await catalogChanges.updateDatabase(project, branch, database, body.database));
+  serve('POST /projects/:project/branches/:branch/databases', async ({ params, body }) => {
+    const { name, owner_name: ownerName } = body.database;
+    assertDatabaseName(name);
+    const branch = await branchToChange(params);
+    const owner = catalog.role(branch.id, ownerName);
+    const operationId = await changeCatalog(control, branch, { kind: 'create-database', name, ownerName: owner.name });
+    return databaseChanged(catalog.database(branch.id, name), [operationId]);
   });
 
-  serve('POST /projects/:project/branches/:branch/databases/:database/imported_grants', async ({ params, body }) => ({
-    applied: await catalogChanges.applyGrants(params.project, params.branch, params.database, body.grants),
+  serve('GET /projects/:project/branches/:branch/databases/:database', async ({ params, branch }) => ({
+    database: shapes.database(catalog.database(await refreshedId(branch), params.database)),
   }));
 
+  // Renames a database, changes its owner, or both.
+  serve('PATCH /projects/:project/branches/:branch/databases/:database', async ({ params, body }) => {
+    const { database: name } = params;
+    const branch = await branchToChange(params);
+    const database = catalog.database(branch.id, name);
+    const newName = body.database.name === name ? undefined : body.database.name;
+    if (newName !== undefined) assertDatabaseName(newName);
+    const ownerName = body.database.owner_name && catalog.role(branch.id, body.database.owner_name).name;
+    if (newName === undefined && ownerName === undefined) return databaseChanged(database, []);
+    const change = { kind: 'change-database', name, newName, ownerName } as const;
+    const operationId = await changeCatalog(control, branch, change, () => {
+      if (newName !== undefined) catalog.renameDatabase(database.id, newName);
+    });
+    return databaseChanged(catalog.database(branch.id, newName ?? name), [operationId]);
+  });
+
+  // Applies the grants of an import that need Strata's role, and reports whether each was applied in full.
+  serve('POST /projects/:project/branches/:branch/databases/:database/imported_grants', async ({ params, body }) => {
+    const branch = await branchToChange(params);
+    const { name } = catalog.database(branch.id, params.database);
+    const obstacle = clusterVersionObstacle(context.metadata, GRANTS_CLUSTER_VERSION);
+    if (obstacle !== undefined) {
+      throw new StrataError('conflict', `cannot restore privileges in branch ${branch.name}, because ${obstacle}`);
+    }
+    const applied = await endpoints.lifecycle.withAwakeCompute(branch, ({ id }) =>
+      context.computeAdmin.applyGrants(id, name, body.grants),
+    );
+    return { applied };
+  });
+
   serve('DELETE /projects/:project/branches/:branch/databases/:database', async ({ params }, reply) => {
-    const deleted = await catalogChanges.deleteDatabase(params.project, params.branch, params.database);
-    return deleted === undefined ? reply.code(204).send() : databaseChanged(deleted);
+    const { database: name } = params;
+    const branch = await branchToChange(params);
+    const database = catalog.databases(branch.id).find((each) => each.name === name);
+    if (database === undefined) return reply.code(204).send();
+    const operationId = await unlessGone(changeCatalog(control, branch, { kind: 'drop-database', name }));
+    return operationId === undefined ? reply.code(204).send() : databaseChanged(database, [operationId]);
   });
 }
 
-/** Refreshes the control plane's copy of the branch's Postgres roles and databases, and returns the branch's ID. */
-async function refreshedId(control: Control, branch: BranchRow): Promise<string> {
-  await control.endpoints.catalogSync.refreshOrWake(branch);
-  return branch.id;
+function belongsToPlatform(what: string, name: string): StrataError {
+  return new StrataError(
+    'forbidden',
+    `${what} ${JSON.stringify(name)} cannot be changed or deleted: the platform requires it`,
+  );
+}
+
+/**
+ * Awaits a change to a role or database, and returns its operation ID. Returns undefined if the change fails with
+ * `not-found`, which happens if a SQL client has already dropped the role or database.
+ */
+async function unlessGone(operationId: Promise<string>): Promise<string | undefined> {
+  try {
+    return await operationId;
+  } catch (error) {
+    if (error instanceof StrataError && error.code === 'not-found') return undefined;
+    throw error;
+  }
 }
