@@ -69,16 +69,16 @@ export class Imports {
       );
     }
     const id = newImportId();
-    const { operationId, ...inserted } = await this.#parts.projects.insertWith(
+    const { project, branch, endpoint, operationId } = await this.#parts.projects.insertWith(
       { pg_version: pgVersion, pg_build: pgBuild, name: options.name, branch: { role_name: options.role_name } },
       'directory_import',
       undefined,
-      ({ branch, ownerName }) =>
+      ({ branch: first, ownerName }) =>
         metadata.insert('imports', {
           id,
-          project_id: branch.project_id,
-          branch_id: branch.id,
-          timeline_id: branch.timeline_id,
+          project_id: first.project_id,
+          branch_id: first.id,
+          timeline_id: first.timeline_id,
           data_directory: options.data_directory,
           owner_name: ownerName,
           keep: options.keep ? 1 : 0,
@@ -91,7 +91,7 @@ export class Imports {
     );
     const work = this.#read(operationId, this.get(id)).then(() => this.#adopt(id));
     operations.inBackground(`import ${id}`, work);
-    return { ...inserted, row: this.get(id), operationIds: [operationId] };
+    return { project, branch, endpoint, row: this.get(id), operationIds: [operationId] };
   }
 
   /**

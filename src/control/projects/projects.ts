@@ -20,7 +20,7 @@ import { assertAllowedIps } from '../../api/settings/allowed-ips.ts';
 import { assertStrictness } from '../access/restriction.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
 import { insertBranch, rootTimeline } from '../branches/branch-row.ts';
-import { type NewRole, prepareRole } from '../endpoints/catalog.ts';
+import { prepareRole } from '../endpoints/catalog.ts';
 import { changedDefaults } from '../endpoints/compute-size.ts';
 import type { ControlContext } from '../core/context.ts';
 import { assertDatabaseName, assertRoleName, DEFAULT_DATABASE_NAME, DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
@@ -50,10 +50,8 @@ export interface CreatedProject {
   readonly password: string;
 }
 
-export interface InsertedProject {
-  readonly project: ProjectRow;
-  readonly branch: BranchRow;
-  readonly endpoint: EndpointRow;
+interface InsertedProject extends Omit<CreatedProject, 'operationIds'> {
+  readonly ownerName: string;
   readonly operationId: string;
 }
 
@@ -134,63 +132,40 @@ export class Projects {
     assertDatabaseName(databaseName);
     const pgBuild =
       chosenBuild !== undefined ? chosenBuild : await chooseBuild(this.#parts.context, pgVersion, options.pg_build);
-    const [template, role] = await Promise.all([storage.ensureTemplate(pgVersion, pgBuild), prepareRole(roleName)]);
-    const begun = this.#parts.context.metadata.transaction(() => {
-      const inserted = this.#insert(
-        options,
-        { pg_version: pgVersion, pg_build: pgBuild },
-        role,
-        'create_timeline',
-        template,
-      );
-      this.#parts.catalog.insertDatabase(inserted.branch.id, databaseName, role.name);
-      return inserted;
-    });
-    const { project, branch } = begun;
-    await this.#parts.branches.finishCreate(begun.operationId, branch.id);
-    const started = this.#parts.endpoints.lifecycle.start(project.id, begun.endpoint.id);
+    const template = await storage.ensureTemplate(pgVersion, pgBuild);
+    const { project, branch, endpoint, operationId, password } = await this.insertWith(
+      { ...options, pg_version: pgVersion, pg_build: pgBuild },
+      'create_timeline',
+      template,
+      (inserted) => this.#parts.catalog.insertDatabase(inserted.branch.id, databaseName, roleName),
+    );
+    await this.#parts.branches.finishCreate(operationId, branch.id);
+    const started = this.#parts.endpoints.lifecycle.start(project.id, endpoint.id);
     return {
       project: this.get(project.id),
       branch: this.#parts.branches.get(project.id, branch.id),
       endpoint: started.endpoint,
-      operationIds: [begun.operationId, ...started.operationIds],
-      password: role.password,
+      operationIds: [operationId, ...started.operationIds],
+      password,
     };
   }
 
   /**
-   * Inserts the metadata of a project whose first branch is yet to be imported or copied from a source. It has no
-   * databases yet. The callback `also` runs in the same transaction.
+   * Inserts the metadata rows of a new project, which has no databases yet. The callback `also` runs in the same
+   * transaction. Without `ancestor`, the first branch records its own timeline as its ancestor, with LSN 0 because its
+   * starting LSN is not known yet.
    */
   async insertWith(
     options: Omit<ProjectCreateOptions, 'pg_build'> & Postgres,
     kind: JobKind,
     ancestor: BranchPoint | undefined,
-    also: (inserted: InsertedProject & { readonly ownerName: string }) => void,
+    also: (inserted: InsertedProject) => void,
   ): Promise<InsertedProject> {
+    const { metadata, operations, now } = this.#parts.context;
     refusePgVersion(this.#parts.context, options.pg_version);
     const roleName = options.branch?.role_name ?? DEFAULT_ROLE_NAME;
     assertRoleName(roleName);
     const role = await prepareRole(roleName);
-    return this.#parts.context.metadata.transaction(() => {
-      const inserted = this.#insert(options, postgresOf(options), role, kind, ancestor);
-      also({ ...inserted, ownerName: role.name });
-      return inserted;
-    });
-  }
-
-  /**
-   * Inserts the metadata rows of a new project. Call it in a transaction. Without `ancestor`, the first branch records
-   * its own timeline as its ancestor, with LSN 0 because its starting LSN is not known yet.
-   */
-  #insert(
-    options: Omit<ProjectCreateOptions, 'pg_build'>,
-    postgres: Postgres,
-    role: NewRole,
-    kind: JobKind,
-    ancestor: BranchPoint | undefined,
-  ): InsertedProject {
-    const { metadata, operations, now } = this.#parts.context;
     const projectId = newProjectId();
     const branchId = newBranchId();
     const createdAt = now();
@@ -198,7 +173,7 @@ export class Projects {
       id: projectId,
       tenant_id: newTenantId(),
       name: options.name ?? projectId,
-      ...postgres,
+      ...postgresOf(options),
       settings: settingsJson(options.settings ?? {}),
       default_endpoint_settings: settingsJson(
         changedDefaults(
@@ -221,26 +196,31 @@ export class Projects {
       restricted_branching: 'maintainers',
       strict_restriction: 0,
     };
-    metadata.insert('projects', project);
-    changeQuota(metadata, projectHolder(projectId), readQuota(options.settings?.['quota'], QUOTA_PATH));
-    const branch = insertBranch(metadata, {
-      id: branchId,
-      project_id: projectId,
-      ...rootTimeline(),
-      ...(ancestor && { ancestor_timeline_id: ancestor.timelineId, ancestor_lsn: ancestor.lsn }),
-      ...postgres,
-      name: options.branch?.name ?? DEFAULT_BRANCH_NAME,
-      is_default: 1,
-      // Mark the branch's roles and databases in the metadata as current, so that they need not be read back from
-      // Postgres. The compute's first start creates them from the metadata, and nothing can change them before that.
-      catalog_is_seen: 1,
-      copies_subscriptions: kind === 'directory_import' ? 1 : 0,
-      annotation: JSON.stringify(options.branch?.annotations ?? {}),
-      created_at: createdAt,
+    return metadata.transaction(() => {
+      metadata.insert('projects', project);
+      changeQuota(metadata, projectHolder(projectId), readQuota(options.settings?.['quota'], QUOTA_PATH));
+      const branch = insertBranch(metadata, {
+        id: branchId,
+        project_id: projectId,
+        ...rootTimeline(),
+        ...(ancestor && { ancestor_timeline_id: ancestor.timelineId, ancestor_lsn: ancestor.lsn }),
+        ...postgresOf(options),
+        name: options.branch?.name ?? DEFAULT_BRANCH_NAME,
+        is_default: 1,
+        // Mark the branch's roles and databases in the metadata as current, so that they need not be read back from
+        // Postgres. The compute's first start creates them from the metadata, and nothing can change them before that.
+        catalog_is_seen: 1,
+        copies_subscriptions: kind === 'directory_import' ? 1 : 0,
+        annotation: JSON.stringify(options.branch?.annotations ?? {}),
+        created_at: createdAt,
+      });
+      this.#parts.catalog.insertRole(branch, role);
+      const endpoint = this.#parts.endpoints.records.insert(project, branchId, {});
+      const operationId = operations.begin(kind, { projectId, branchId });
+      const inserted = { project, branch, endpoint, operationId, ownerName: role.name, password: role.password };
+      also(inserted);
+      return inserted;
     });
-    this.#parts.catalog.insertRole(branch, role);
-    const endpoint = this.#parts.endpoints.records.insert(project, branchId, {});
-    return { project, branch, endpoint, operationId: operations.begin(kind, { projectId, branchId }) };
   }
 
   update(projectId: string, options: ProjectUpdateOptions): ProjectRow {
@@ -255,10 +235,8 @@ export class Projects {
       const merged = quota === undefined ? {} : { quota: { ...settings.quota, ...quota } };
       if (quota !== undefined) changeQuota(metadata, projectHolder(projectId), readQuota(quota, QUOTA_PATH));
       metadata.update('projects', projectId, {
-        ...(options.name === undefined ? {} : { name: options.name }),
-        ...(options.history_retention_seconds === undefined
-          ? {}
-          : { history_retention_seconds: options.history_retention_seconds }),
+        name: options.name ?? project.name,
+        history_retention_seconds: options.history_retention_seconds ?? project.history_retention_seconds,
         ...(options.incomplete === undefined ? {} : { is_incomplete: 0 }),
         restricted_branching: options.restricted_branching ?? project.restricted_branching,
         strict_restriction: Number(options.strict_restriction ?? project.strict_restriction),
