@@ -513,7 +513,7 @@ test('a second read-write endpoint on a branch is rejected', async () => {
   await using world = new World();
   const { project, branch, endpoint } = await world.control.projects.create({});
   assert.throws(() => world.control.endpoints.records.create(project, branch, {}), fails('conflict', endpoint.id));
-  world.control.endpoints.lifecycle.delete(project.id, endpoint.id);
+  world.control.endpoints.lifecycle.remove(endpoint);
   await world.control.operations.idle();
   world.control.endpoints.records.create(project, branch, {});
 });

@@ -14,7 +14,7 @@ test('deleting an endpoint or revoking a key asks for confirmation only on a ter
     {
       command: endpointsCommand,
       verb: 'delete',
-      make: async () => world.control.endpoints.records.create(project, branch, { type: 'read_only' }).endpoint.id,
+      make: async () => world.control.endpoints.records.create(project, branch, { type: 'read_only' }).id,
     },
     {
       command: apiKeysCommand,

@@ -48,11 +48,9 @@ export class ComputeSpecs {
   ofEndpoint(endpointId: string): ComputeSpec {
     const { metadata } = this.#context;
     const endpoint = this.#records.find(endpointId);
-    const branch = unlessDeleted(endpoint && metadata.byId('branches', endpoint.branch_id));
-    const project = unlessDeleted(branch && metadata.byId('projects', branch.project_id));
-    if (endpoint === undefined || branch === undefined || project === undefined) {
-      throw new StrataError('not-found', `endpoint ${endpointId} was deleted`);
-    }
+    if (endpoint === undefined) throw new StrataError('not-found', `endpoint ${endpointId} was deleted`);
+    const branch = metadata.byId('branches', endpoint.branch_id)!;
+    const project = metadata.byId('projects', branch.project_id)!;
     refuseDisabled(endpoint);
     requireAllowed(metadata, branch, 'connect');
     if (endpoint.type === 'read_only' && followOf(metadata, branch.id)?.copied_at === null) throw uncopiedError(branch);
@@ -246,10 +244,6 @@ export class ComputeSpecs {
 function isTuned(metadata: Metadata, branch: BranchRow): boolean {
   const { kind } = homeOf(metadata, branch) ?? branch;
   return kind === 'branch' && clusterVersionObstacle(metadata, TUNING_CLUSTER_VERSION) === undefined;
-}
-
-function unlessDeleted<Row extends BranchRow | ProjectRow>(row: Row | undefined): Row | undefined {
-  return row?.deleted_at === null ? row : undefined;
 }
 
 /** Returns the part of the specification that all computes of a branch share. */

@@ -6,7 +6,7 @@
  * Concurrent wakes of one endpoint share one start.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
-import { type CatalogSpec, MEMORY_REASON, type StartedCompute } from '../../api/control.ts';
+import { type ComputeSpec, MEMORY_REASON, type StartedCompute } from '../../api/control.ts';
 import { EnteringClients } from '../../api/gateway/entering-clients.ts';
 import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
 import { JOBS_DATABASE } from '../../api/settings/preload-libraries.ts';
@@ -32,7 +32,7 @@ import type { Catalog } from './catalog.ts';
 import { refuseDisabled } from './client-endpoint.ts';
 import type { ComputeNodes } from './compute-nodes.ts';
 import type { ComputeSpecs } from './compute-specs.ts';
-import { type EndpointChange, type EndpointRecords, refsOf } from './endpoint-records.ts';
+import { type EndpointRecords, refsOf } from './endpoint-records.ts';
 import { inheritHotPages } from './hot-pages.ts';
 import { PendingStart } from './pending-start.ts';
 import { ownSettingsOf, wakesForJobs } from './pg-settings.ts';
@@ -70,6 +70,12 @@ export interface HeldGateway {
   readonly isKeptAwake: boolean;
   /** Resumes admitting clients to the endpoint's compute. Never rejects. */
   release(): Promise<void>;
+}
+
+/** The endpoint after a change, and the operations that the change started. */
+export interface EndpointChange {
+  readonly endpoint: EndpointRow;
+  readonly operationIds: readonly string[];
 }
 
 export class EndpointLifecycle {
@@ -165,24 +171,24 @@ export class EndpointLifecycle {
    * Applies the stored Postgres settings to a running compute, and restarts it if Postgres requires that. Resolves to
    * the IDs of the restart operations.
    */
-  async configure(projectId: string, endpointId: string): Promise<readonly string[]> {
+  async configure(endpointId: string): Promise<readonly string[]> {
     const { metadata, computes } = this.#context;
     const needsRestart = await this.#locks.run(endpointId, async () => {
       const row = this.#records.row(endpointId);
       if (row === undefined || computes.running(endpointId) === undefined) return false;
-      const project = metadata.byId('projects', projectId)!;
+      const project = metadata.byId('projects', row.project_id)!;
       return computes.configure(endpointId, this.#specs.pgSettings(project, row));
     });
     const endpoint = this.#records.find(endpointId);
     // The endpoint was deleted meanwhile, which is normal for a temporary endpoint.
     if (endpoint === undefined) return [];
-    const operationIds = needsRestart ? this.restart(projectId, endpointId).operationIds : [];
+    const operationIds = needsRestart ? this.restart(endpoint.project_id, endpointId).operationIds : [];
     // Reconfigure the read replicas too: limits such as `max_connections` must be at least as high as the primary's.
     const followers =
       endpoint.type === 'read_only'
         ? []
         : this.#records.ofBranch(endpoint.branch_id).filter(({ type }) => type === 'read_only');
-    const others = await Promise.all(followers.map(({ id }) => this.configure(projectId, id)));
+    const others = await Promise.all(followers.map(({ id }) => this.configure(id)));
     return [...operationIds, ...others.flat()];
   }
 
@@ -380,10 +386,6 @@ export class EndpointLifecycle {
     return within(LAG_TIMEOUT_MS, lag).catch(() => undefined);
   }
 
-  delete(projectId: string, endpointId: string): EndpointChange {
-    return this.remove(this.#records.get(projectId, endpointId));
-  }
-
   /**
    * Hides the endpoint from users and stops its compute in the background. The row is deleted afterwards. If the caller
    * has stopped the compute (`isStopped`), the branch's next primary need not wait until its files are deleted.
@@ -489,7 +491,7 @@ export class EndpointLifecycle {
     if (row === undefined || row.suspended_by_user === 1 || this.#locks.isBusy(endpointId)) return false;
     if (!this.#specs.matchesRunning(endpointId, timelineId)) return false;
     if (row.state !== 'active') metadata.update('endpoints', endpointId, { state: 'active', updated_at: now() });
-    const configured = this.resize(endpointId).then(() => this.configure(row.project_id, endpointId));
+    const configured = this.resize(endpointId).then(() => this.configure(endpointId));
     operations.inBackground(`adoption of endpoint ${endpointId}`, configured);
     return true;
   }
@@ -619,18 +621,13 @@ export class EndpointLifecycle {
   ): Promise<StartedCompute> {
     const { metadata, operations, computes, now } = this.#context;
     const { id: endpointId, project_id: projectId } = row;
-    let branchId = '';
-    let applied: CatalogSpec | undefined;
-    let hasMovedIds = false;
+    let spec: ComputeSpec;
     const start = async () => {
       const measuring = this.storageQuotas.refusalAtStart(row);
       const writeRefusal = measuring && (await measuring);
       const current = this.#records.row(endpointId);
       if (current !== undefined) this.#records.limitSize(current);
-      const spec = { ...this.#specs.ofEndpoint(endpointId), ...(writeRefusal && { writeRefusal }) };
-      branchId = spec.branchId;
-      applied = spec.catalog;
-      hasMovedIds = spec.sequenceSteps !== undefined;
+      spec = { ...this.#specs.ofEndpoint(endpointId), ...(writeRefusal && { writeRefusal }) };
       const started =
         spec.shard === undefined ? computes.start(spec) : this.shardStarts.run(spec, () => computes.start(spec));
       return started.catch((error: unknown) => {
@@ -654,12 +651,13 @@ export class EndpointLifecycle {
     const work = () => (refusal === undefined ? this.wakes.withMemory(request, start) : Promise.reject(refusal));
     return operations.run(operationId, work, {
       onFinished: ({ catalog, adoption, disabledSubscriptions, isCold }) => {
+        const { branchId } = spec;
         const at = now();
         metadata.update('endpoints', endpointId, { state: 'active', started_at: at, last_active: at, updated_at: at });
         this.#clearPending(endpointId, 'active');
         this.#records.forgetNextJob(endpointId);
-        if (catalog !== undefined) this.#observer.store(branchId, catalog, applied);
-        if (hasMovedIds) {
+        if (catalog !== undefined) this.#observer.store(branchId, catalog, spec.catalog);
+        if (spec.sequenceSteps !== undefined) {
           metadata.run(
             db
               .updateTable('branches')

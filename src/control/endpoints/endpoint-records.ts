@@ -57,12 +57,6 @@ const stoppedSubscribers = prepared(() =>
     .where(IS_VISIBLE_ENDPOINT),
 );
 
-/** The endpoint after a change, and the operations that the change started. */
-export interface EndpointChange {
-  readonly endpoint: EndpointRow;
-  readonly operationIds: readonly string[];
-}
-
 export class EndpointRecords {
   readonly #context: ControlContext;
 
@@ -225,16 +219,14 @@ export class EndpointRecords {
    * temporary one becomes the new endpoint. Its compute might already be running, so the caller must then apply the
    * options with `configure` and `resize`.
    */
-  create(project: ProjectRow, branch: BranchRow, options: EndpointOptions): EndpointChange {
+  create(project: ProjectRow, branch: BranchRow, options: EndpointOptions): EndpointRow {
     const { metadata, now } = this.#context;
     if (options.type !== 'read_only') requireAllowed(metadata, branch, 'add_primary');
     const writer = options.type === 'read_only' ? undefined : this.writerOf(branch.id);
-    if (writer?.creation_source !== TEMPORARY_ENDPOINT) {
-      return { endpoint: this.insert(project, branch.id, options), operationIds: [] };
-    }
+    if (writer?.creation_source !== TEMPORARY_ENDPOINT) return this.insert(project, branch.id, options);
     const made = { creation_source: BY_USER, created_at: now(), updated_at: now() };
     metadata.update('endpoints', writer.id, { ...askedColumns(project, options), ...made });
-    return { endpoint: this.limitSize(this.get(project.id, writer.id)), operationIds: [] };
+    return this.limitSize(this.get(project.id, writer.id));
   }
 
   /**
@@ -259,23 +251,18 @@ export class EndpointRecords {
    */
   update(projectId: string, endpointId: string, options: EndpointOptions): string {
     const { metadata, operations, now } = this.#context;
-    const flag = (value: boolean | undefined) => (value === undefined ? undefined : value ? 1 : 0);
     return metadata.transaction(() => {
       const row = this.get(projectId, endpointId);
-      const change = {
-        name: options.name,
-        settings: options.settings === undefined ? undefined : settingsJson(options.settings),
-        ...(hasSizeOptions(options)
-          ? sizeColumns(sizeLimits(options, row.size_cu === null ? {} : row), row.size_cu)
-          : {}),
-        suspend_timeout_seconds: options.suspend_timeout_seconds,
-        pooler_enabled: flag(options.pooler_enabled),
-        disabled: flag(options.disabled),
-        passwordless_access: flag(options.passwordless_access),
+      metadata.update('endpoints', row.id, {
+        name: options.name ?? row.name,
+        settings: options.settings === undefined ? row.settings : settingsJson(options.settings),
+        ...(hasSizeOptions(options) && sizeColumns(sizeLimits(options, row.size_cu === null ? {} : row), row.size_cu)),
+        suspend_timeout_seconds: options.suspend_timeout_seconds ?? row.suspend_timeout_seconds,
+        pooler_enabled: Number(options.pooler_enabled ?? row.pooler_enabled),
+        disabled: Number(options.disabled ?? row.disabled),
+        passwordless_access: Number(options.passwordless_access ?? row.passwordless_access),
         updated_at: now(),
-      };
-      const given = Object.entries(change).filter(([, value]) => value !== undefined);
-      metadata.update('endpoints', row.id, Object.fromEntries(given) as Partial<EndpointRow>);
+      });
       if (options.settings !== undefined) this.forgetNextJob(row.id);
       this.limitSize(this.get(projectId, endpointId));
       return operations.begin('apply_config', { projectId, branchId: row.branch_id, endpointId }, 'finished');

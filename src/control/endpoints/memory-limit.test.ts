@@ -160,7 +160,7 @@ test('a queued wake is cancelled when its last client leaves or its endpoint is 
   for (const leave of [
     () => clients[0]!.abort(),
     () => clients[1]!.abort(),
-    () => lifecycle.delete(project.id, ids[2]!),
+    () => lifecycle.remove(world.control.endpoints.records.get(project.id, ids[2]!)),
   ]) {
     leave();
     await turn();

@@ -5,7 +5,7 @@ import { fails, World } from '../../../test/harness/fake-world.ts';
 
 async function withReplica(world: World) {
   const { project, branch, endpoint: writer } = await world.control.projects.create({});
-  const replica = world.control.endpoints.records.create(project, branch, { type: 'read_only' }).endpoint;
+  const replica = world.control.endpoints.records.create(project, branch, { type: 'read_only' });
   return { project, branch, writer, replica };
 }
 
@@ -15,9 +15,9 @@ test('a branch can have several read-only endpoints, and lists its read-write on
   const { project, branch, writer, replica } = await withReplica(world);
   endpoints.records.create(project, branch, { type: 'read_only' });
   assert.throws(() => endpoints.records.create(project, branch, {}), fails('conflict', writer.id));
-  endpoints.lifecycle.delete(project.id, writer.id);
+  endpoints.lifecycle.remove(writer);
   await world.control.operations.idle();
-  const { endpoint: next } = endpoints.records.create(project, branch, {});
+  const next = endpoints.records.create(project, branch, {});
   const all = endpoints.records.ofBranch(branch.id);
   assert.equal(all.length, 3);
   assert.equal(all[0]?.id, next.id);

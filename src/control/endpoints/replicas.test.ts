@@ -19,7 +19,7 @@ class Readers implements AsyncDisposable {
     const { control } = readers.world;
     const { project, branch } = await control.projects.create({});
     const settings = { pg_settings: { 'strata.replicas': limits, work_mem: '8MB' } };
-    readers.endpoint = control.endpoints.records.create(project, branch, { type: 'read_only', settings }).endpoint;
+    readers.endpoint = control.endpoints.records.create(project, branch, { type: 'read_only', settings });
     await readers.pass(5);
     return readers;
   }
@@ -112,7 +112,7 @@ test("a read-only endpoint's extra computes follow changes to its settings and m
   assert.deepEqual(readers.replicas, []);
   endpoints.lifecycle.update(projectId, id, { settings: { pg_settings: { 'strata.replicas': '3' } } });
   await readers.pass(5);
-  endpoints.lifecycle.delete(projectId, id);
+  endpoints.lifecycle.remove(endpoints.records.get(projectId, id));
   await readers.pass(5);
   assert.deepEqual(readers.replicas, []);
 });

@@ -54,7 +54,7 @@ export class ReplicaScaler {
     for (const id of this.#seen.keys()) if (!ids.has(id)) this.#seen.delete(id);
     for (const row of rows) {
       const of = replicaOf(row);
-      if (of !== undefined && !ids.has(of)) this.#endpoints.lifecycle.delete(row.project_id, row.id);
+      if (of !== undefined && !ids.has(of)) this.#endpoints.lifecycle.remove(row);
     }
     return rows.filter((row) => replicaLimits(metadata, row).greatest > 1 || replicasOf(metadata, row).length > 0);
   }
@@ -91,14 +91,14 @@ export class ReplicaScaler {
     if (JSON.stringify(wishes) === JSON.stringify(inheritedOptionsOf(replica))) return;
     this.#endpoints.lifecycle.update(replica.project_id, replica.id, wishes);
     await this.#endpoints.lifecycle.resize(replica.id);
-    await this.#endpoints.lifecycle.configure(replica.project_id, replica.id);
+    await this.#endpoints.lifecycle.configure(replica.id);
   }
 
   async #remove(replica: EndpointRow): Promise<void> {
     this.#drain(replica, 'the maximum number of computes of its endpoint was lowered');
     await this.#sleep(replica);
-    if (this.#endpoints.lifecycle.isAsleep(this.#endpoints.records.get(replica.project_id, replica.id)))
-      this.#endpoints.lifecycle.delete(replica.project_id, replica.id);
+    const current = this.#endpoints.records.get(replica.project_id, replica.id);
+    if (this.#endpoints.lifecycle.isAsleep(current)) this.#endpoints.lifecycle.remove(current);
   }
 
   /** Starts draining a replica: it receives no new clients. */

@@ -41,7 +41,7 @@ test("branching a sharded branch pauses two-phase commits and reads the home sha
   assert.deepEqual(world.storage.timelines.get(copy.timeline_id)!.ancestor, { timelineId: source.timeline_id, lsn });
   assert.deepEqual(shop.writerIds(branch.id), [undefined]);
 
-  const { endpoint } = world.control.endpoints.records.create(shop.project, branch, {});
+  const endpoint = world.control.endpoints.records.create(shop.project, branch, {});
   await world.control.endpoints.lifecycle.wake(endpoint.id);
   const { writerId } = world.computes.specs.get(endpoint.id)!.shard!.shards![1]!;
   assert.equal(world.metadata.byId('endpoints', writerId!)!.branch_id, copy.id);

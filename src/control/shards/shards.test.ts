@@ -172,7 +172,7 @@ test('undoing a shard split copies pending rows and suspends replicas before the
   await using world = new World();
   const shop = await shardedShop(world, 's1');
   const { records, lifecycle } = world.control.endpoints;
-  const replicaId = records.create(shop.project, shop.row(), { type: 'read_only' }).endpoint.id;
+  const replicaId = records.create(shop.project, shop.row(), { type: 'read_only' }).id;
   await lifecycle.wake(replicaId);
   const [shard] = shop.shards();
   world.shards.foreignBatches.set(shop.row().timeline_id, 1);

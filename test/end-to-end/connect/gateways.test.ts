@@ -187,7 +187,7 @@ describe('proxies reach computes through the gateways of the agents', () => {
     const { control } = network.world;
     const branch = control.branches.defaultBranch(projectId);
     const options = { type: 'read_only', settings: { pg_settings: { 'strata.replicas': '2-2' } } } as const;
-    const { endpoint } = control.endpoints.records.create(control.projects.get(projectId), branch, options);
+    const endpoint = control.endpoints.records.create(control.projects.get(projectId), branch, options);
     await new Autoscaler(control.context, control.endpoints).poll();
     const reached = async (): Promise<Set<string>> => {
       // Altering the role makes the gateways read its login credentials again.

@@ -6,6 +6,7 @@ import { assertWithinSandbox } from '../../access/sandbox-limits.ts';
 import type { Control } from '../../control.ts';
 import { assertSizeAllowed } from '../../quotas/compute-quotas.ts';
 import { hasSizeOptions, sizeLimits } from '../compute-size.ts';
+import type { EndpointChange } from '../endpoint-lifecycle.ts';
 import { withPgSettings } from '../pg-settings.ts';
 import { rejectUnsupportedFields, endpointCreateFields, endpointUpdateFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
@@ -17,7 +18,7 @@ const SETTINGS_TIMEOUT_MS = 2_000;
 
 export function registerEndpoints({ serve, show, control }: ApiScope): void {
   const { branches, endpoints, context } = control;
-  const changed = (change: { endpoint: EndpointRow; operationIds: readonly string[] }) => ({
+  const changed = (change: EndpointChange) => ({
     endpoint: shapes.endpoint(change.endpoint, context.config, { sizeRefusal: endpoints.lifecycle.sizes?.refusal }),
     operations: show.operations(change.operationIds),
   });
@@ -42,11 +43,10 @@ export function registerEndpoints({ serve, show, control }: ApiScope): void {
     assertSizeAllowed(context.metadata, branch, sizeLimits(endpoint)?.autoscaling_limit_max_cu);
     const made = endpoints.records.create(project, branch, endpoint);
     await control.shards.matchEndpoints(branch);
-    if (endpoints.lifecycle.isAsleep(made.endpoint)) return changed(made);
-    const { id } = made.endpoint;
-    await endpoints.lifecycle.resize(id);
-    const operationIds = await endpoints.lifecycle.configure(project.id, id);
-    return changed({ endpoint: endpoints.records.get(project.id, id), operationIds });
+    if (endpoints.lifecycle.isAsleep(made)) return changed({ endpoint: made, operationIds: [] });
+    await endpoints.lifecycle.resize(made.id);
+    const operationIds = await endpoints.lifecycle.configure(made.id);
+    return changed({ endpoint: endpoints.records.get(project.id, made.id), operationIds });
   });
 
   serve('GET /projects/:project/endpoints/:endpoint', async ({ params }) => {
@@ -73,7 +73,7 @@ export function registerEndpoints({ serve, show, control }: ApiScope): void {
     const change = endpoints.lifecycle.update(project, endpoint, checked);
     if (hasSizeOptions(options)) await endpoints.lifecycle.resize(endpoint);
     if (checked.settings === undefined) return changed(change);
-    const restart = await endpoints.lifecycle.configure(project, endpoint);
+    const restart = await endpoints.lifecycle.configure(endpoint);
     return changed({
       endpoint: endpoints.records.get(project, endpoint),
       operationIds: [...change.operationIds, ...restart],

@@ -97,7 +97,7 @@ export function registerProjects({ serve, show, control }: ApiScope): void {
     const row = await updateProject(control, project.id, asked);
     if (changesQuota) await control.endpoints.lifecycle.applyQuota(holder);
     const running = asked.default_endpoint_settings === undefined ? [] : control.endpoints.records.list(row.id);
-    const restarts = await Promise.all(running.map(({ id }) => control.endpoints.lifecycle.configure(row.id, id)));
+    const restarts = await Promise.all(running.map(({ id }) => control.endpoints.lifecycle.configure(id)));
     if (body.project.history_retention_seconds !== undefined) {
       await context.storage.setRetention(row.tenant_id, row.history_retention_seconds);
     }
