@@ -69,7 +69,7 @@ test('after a restart, the control plane resends retention periods in the backgr
 test('a Postgres version without binaries is rejected with an error that names it', async () => {
   await using world = new World();
   await assert.rejects(world.control.projects.create({ pg_version: 16 }), fails('bad-request', '16', 'available: 17'));
-  assert.equal(world.control.projects.count(), 0);
+  assert.equal(world.control.projects.oldest(), undefined);
 });
 
 test('metadata files contain no plaintext password and have mode 0600', async () => {
@@ -553,7 +553,7 @@ test('roles and databases created with SQL are tracked on the branch and on new 
       { name: 'postgres' },
     ],
   });
-  await control.pollIdle();
+  await control.idleMonitor.poll();
   const child = await newBranch(world, created);
   for (const id of [branch.id, child.branch.id]) {
     const databases = control.catalog.databases(id).map((row) => [row.name, row.owner_name, row.login_role]);
@@ -617,7 +617,7 @@ test('an endpoint is suspended after its timeout passes without a connected clie
   await world.control.operations.idle();
   const stateAfter = async (seconds: number) => {
     world.nowMs += seconds * 1000;
-    await world.control.pollIdle();
+    await world.control.idleMonitor.poll();
     return world.control.endpoints.records.get(project.id, endpoint.id).state;
   };
   assert.equal(await stateAfter(299), 'active');
@@ -640,11 +640,11 @@ test('an endpoint with enabled subscriptions stays active and is restarted after
   const running = () => world.computes.running(endpoint.id) !== undefined;
   world.computes.samples.set(endpoint.id, { ...quietSample, subscriptionNames: ['news'] });
   world.nowMs += 400_000;
-  await world.control.pollIdle();
+  await world.control.idleMonitor.poll();
   assert(running());
 
   const look = async () => {
-    await world.control.pollIdle();
+    await world.control.idleMonitor.poll();
     await world.control.operations.idle();
   };
   world.computes.crash(endpoint.id);
@@ -689,7 +689,7 @@ test('a new branch disables its inherited subscriptions once, and reports their 
   await world.control.operations.idle();
   assert.equal(world.computes.specs.get(created.endpoint.id)!.disableSubscriptions, undefined);
   world.computes.samples.set(created.endpoint.id, { ...quietSample, subscriptionNames: ['news'] });
-  await world.control.pollIdle();
+  await world.control.idleMonitor.poll();
   const { branch, endpoint } = await newBranch(world, created);
   assert.equal(branch.disabled_subscriptions, '["news"]', 'as far as it is known before the branch runs');
 
@@ -711,7 +711,7 @@ test('an endpoint with a suspend timeout of -1 is never suspended', async () => 
   const { project, endpoint } = await world.control.projects.create({});
   await world.control.operations.idle();
   world.nowMs += 1e9;
-  await world.control.pollIdle();
+  await world.control.idleMonitor.poll();
   assert.equal(world.control.endpoints.records.get(project.id, endpoint.id).state, 'active');
 });
 
@@ -747,7 +747,7 @@ test('jobs neither wake an endpoint nor keep it active while pg_cron is not prel
     control.projects.update(project.id, { settings: { preload_libraries: { enabled_libraries: names } } });
   const stateAfterAnHour = async () => {
     world.nowMs += 3_600_000;
-    await control.pollIdle();
+    await control.idleMonitor.poll();
     await control.operations.idle();
     return metadata.byId('endpoints', endpoint.id)!.state;
   };

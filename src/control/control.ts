@@ -99,13 +99,13 @@ interface ConnectionUriOptions {
 const RETENTION_CONCURRENCY = 16;
 
 export class Control implements WakeService {
-  readonly projects: Projects;
-  readonly deletedProjects: DeletedProjects;
-  readonly imports: Imports;
+  readonly projects = new Projects(this);
+  readonly deletedProjects = new DeletedProjects(this);
+  readonly imports = new Imports(this);
   readonly follows: Follows;
   readonly branches: Branches;
   readonly deletedBranches: DeletedBranches;
-  readonly schemaBranches: SchemaBranches;
+  readonly schemaBranches = new SchemaBranches(this);
   readonly snapshots: Snapshots;
   readonly shards: Shards;
   readonly upgrades: Upgrades;
@@ -123,7 +123,7 @@ export class Control implements WakeService {
   readonly pastBranches: PastBranches;
   readonly mergeRequests = new MergeRequests(this);
   readonly masks = new MaskedBranches(this);
-  readonly #idleMonitor: IdleMonitor;
+  readonly idleMonitor: IdleMonitor;
   readonly #reclaimer: SpaceReclaimer;
   readonly #priority: ProductionPriority;
   readonly #pastEndpoints: PastEndpoints;
@@ -140,11 +140,7 @@ export class Control implements WakeService {
     const { storageQuotas, computeQuotas } = this.endpoints.lifecycle;
     storageQuotas.purge = (branch) => this.deletedBranches.purge(branch, 'quota');
     this.quotaReport = new QuotaReport(context.metadata, storageQuotas, computeQuotas);
-    this.schemaBranches = new SchemaBranches(this);
     this.snapshots = new Snapshots(this);
-    this.projects = new Projects(this);
-    this.deletedProjects = new DeletedProjects(this);
-    this.imports = new Imports(this);
     this.apiKeys = new ApiKeys(context.metadata, apiKeyFile, context.now);
     this.shards = new Shards(this);
     this.upgrades = new Upgrades(this);
@@ -183,7 +179,7 @@ export class Control implements WakeService {
     });
     this.#reclaimer = new SpaceReclaimer(context, this.branches);
     this.#priority = new ProductionPriority(context, this.endpoints, this.deletedBranches);
-    this.#idleMonitor = new IdleMonitor(context, this.endpoints);
+    this.idleMonitor = new IdleMonitor(context, this.endpoints);
   }
 
   /** Opens the control plane, and creates the password key file and the API key file if they are missing. */
@@ -255,7 +251,7 @@ export class Control implements WakeService {
   /** Starts the background jobs, such as suspending idle endpoints and removing expired branches. */
   startMonitors(intervalMs?: number): void {
     if (this.context.ownership?.replaced !== undefined) return;
-    this.#idleMonitor.start(intervalMs);
+    this.idleMonitor.start(intervalMs);
     this.dueWork.start();
     this.follows.reconciler.reconcile();
     this.shards.monitor.start();
@@ -281,18 +277,13 @@ export class Control implements WakeService {
     this.shards.monitor.close();
   }
 
-  /** Runs one check for idle endpoints. For tests. */
-  pollIdle(): Promise<void> {
-    return this.#idleMonitor.poll();
-  }
-
   /** Stops the monitors and waits for background work. The caller must stop the computes. */
   async close(): Promise<void> {
     this.#isClosed = true;
     this.#stopMonitors();
     await this.follows.reconciler.close();
     await this.#reclaimer.close();
-    await this.#idleMonitor.close();
+    await this.idleMonitor.close();
     this.endpoints.lifecycle.close();
     await this.operations.close();
     this.context.audit.save();
@@ -454,16 +445,7 @@ export class Control implements WakeService {
    * owner.
    */
   async defaultConnectionUri(): Promise<string> {
-    const { metadata } = this.context;
-    const project = metadata.get(
-      db
-        .selectFrom('projects')
-        .selectAll()
-        .where('deleted_at', 'is', null)
-        .orderBy('created_at')
-        .orderBy('id')
-        .limit(lit(1)),
-    );
+    const project = this.projects.oldest();
     if (project === undefined) throw new StrataError('not-found', 'there is no project');
     const branch = this.branches.defaultBranch(project.id);
     await this.endpoints.catalogSync.refreshOrWake(branch);

@@ -105,7 +105,7 @@ export class ControlRole {
     const control = this.#control;
     await control.recover();
     for (const note of otherBuildNotes(control.context)) progress(note);
-    if (control.projects.count() === 0) {
+    if (control.projects.oldest() === undefined) {
       progress('creating the first project');
       await control.projects.create({ name: FIRST_PROJECT_NAME });
     }

@@ -57,7 +57,7 @@ test('the scheduled jobs read no ordinary project or branch', async (context) =>
   const { control } = api.world;
   await assertNarrow(context, async () => {
     control.dueWork.runOnce();
-    await control.pollIdle();
+    await control.idleMonitor.poll();
     await control.shards.monitor.poll();
   });
 });
@@ -83,7 +83,7 @@ test('creating, finding, waking, resetting and deleting a branch read no other b
     );
     const request = { endpointId: endpoints[0]!.id, clientAddress: '127.0.0.1', serverAddress: '127.0.0.1' };
     await control.wake(request, context.signal);
-    await control.pollIdle();
+    await control.idleMonitor.poll();
     await api.ok(200, 'GET', `${path}/branches/${id}/databases`);
     await api.ok(200, 'POST', `${path}/branches/${id}/restore`, { source_branch_id: main.id });
     await api.ok(200, 'DELETE', `${path}/branches/${id}?hard_delete=true`);

@@ -27,11 +27,11 @@ test('in a cluster, a compute gets the list at each start, and at each poll only
     await lifecycle.suspendIf(ids[0]!, async () => true);
     await lifecycle.wake(ids[0]!);
     assert.deepEqual(sent.splice(0), [[1, 2]]);
-    await world.control.pollIdle();
+    await world.control.idleMonitor.poll();
     assert.equal(sent.length, 0);
   }
   new Settings(world.metadata).set('cluster-version', '10');
-  await world.control.pollIdle();
+  await world.control.idleMonitor.poll();
   assert.deepEqual(sent, [[1, 2]]);
 });
 
@@ -39,8 +39,8 @@ test('the computes of a large project share the list of the next poll', async ()
   await using world = new World({ hasStandbys: true });
   const { ids, lifecycle, sent } = await setUp(world, SMALL_PROJECT_ENDPOINTS);
   for (const id of ids.slice(0, 3)) await lifecycle.wake(id);
-  await world.control.pollIdle();
-  await world.control.pollIdle();
+  await world.control.idleMonitor.poll();
+  await world.control.idleMonitor.poll();
   assert.deepEqual(sent, [[3, SMALL_PROJECT_ENDPOINTS + 1]]);
 });
 
@@ -48,6 +48,6 @@ test('on one machine, no list is sent in advance', async () => {
   await using world = new World();
   const { ids, lifecycle, sent } = await setUp(world, 1);
   await lifecycle.wake(ids[0]!);
-  await world.control.pollIdle();
+  await world.control.idleMonitor.poll();
   assert.deepEqual(sent, []);
 });

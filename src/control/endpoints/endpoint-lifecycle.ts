@@ -628,8 +628,7 @@ export class EndpointLifecycle {
       const current = this.#records.row(endpointId);
       if (current !== undefined) this.#records.limitSize(current);
       spec = { ...this.#specs.ofEndpoint(endpointId), ...(writeRefusal && { writeRefusal }) };
-      const started =
-        spec.shard === undefined ? computes.start(spec) : this.shardStarts.run(spec, () => computes.start(spec));
+      const started = spec.shard === undefined ? computes.start(spec) : this.shardStarts.start(spec);
       return started.catch((error: unknown) => {
         const { disk } = this.#context;
         throw disk !== undefined && (isDiskFull(error) || disk.level === 'exhausted') ? disk.error(error) : error;

@@ -4,7 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
-import type { ComputeSpec } from '../../api/control.ts';
+import type { ComputeSpec, StartedCompute } from '../../api/control.ts';
 import { SHARD_GUARDS_VERSION } from '../../api/shards/service.ts';
 import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
@@ -55,10 +55,10 @@ export class ShardStarts {
    * Starts a compute of a sharded branch, prepares it for clients, and kills it if that fails. The caller must hold the
    * endpoint's mutex, and must not have awaited anything since building `spec`.
    */
-  async run<T>(spec: ComputeSpec, start: () => Promise<T>): Promise<T> {
+  async start(spec: ComputeSpec): Promise<StartedCompute> {
     const { endpointId } = spec;
     this.#counts.set(endpointId, this.count(endpointId) + 1);
-    const started = await start();
+    const started = await this.#context.computes.start(spec);
     try {
       await this.#prepare(spec);
     } catch (error) {

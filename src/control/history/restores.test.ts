@@ -308,7 +308,7 @@ test('subscriptions are disabled in the restored branch and in its backup', asyn
   const { main, endpoint, commit, restore } = await shop(world);
   const { lsn } = commit(main);
   world.computes.samples.set(endpoint.id, { ...quietSample, subscriptionNames: ['news'] });
-  await world.control.pollIdle();
+  await world.control.idleMonitor.poll();
   const { branch, backup } = await restore(main, { source_lsn: lsn });
   for (const { copies_subscriptions, disabled_subscriptions } of [branch, backup]) {
     assert.deepEqual([copies_subscriptions, disabled_subscriptions], [1, '["news"]']);

@@ -16,7 +16,7 @@ test('a metadata backup omits the object store and safekeepers, and disables sub
   const { branch, endpoint } = await world.control.projects.create({});
   await world.control.operations.idle();
   world.computes.samples.set(endpoint.id, { ...quietSample, subscriptionNames: ['news'] });
-  await world.control.pollIdle();
+  await world.control.idleMonitor.poll();
   const { key } = world.control.apiKeys.create('deploy');
   const settings = new Settings(world.metadata);
   settings.set('object-store-url', 's3://bucket');

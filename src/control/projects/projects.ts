@@ -29,7 +29,7 @@ import { type Page, type PageRequest, decodeCursor, encodeCursor } from '../core
 import { chooseBuild } from '../core/pg-builds.ts';
 import { type Postgres, postgresOf } from '../metadata/branch-versions.ts';
 import { matchesSearch } from '../metadata/conditions.ts';
-import { db } from '../metadata/query.ts';
+import { db, lit } from '../metadata/query.ts';
 import type { BranchRow, EndpointRow, ProjectRow } from '../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { changeQuota, projectHolder } from '../quotas/quota-records.ts';
@@ -83,12 +83,10 @@ export class Projects {
     return row !== undefined && (row.recoverable_until ?? 0) > now() ? row : this.get(projectId);
   }
 
-  count(): number {
-    const query = db
-      .selectFrom('projects')
-      .select((eb) => eb.fn.countAll<number>().as('count'))
-      .where('deleted_at', 'is', null);
-    return this.#parts.context.metadata.get(query)!.count;
+  /** Returns the oldest project that is not deleted, or undefined if there is none. */
+  oldest(): ProjectRow | undefined {
+    const live = db.selectFrom('projects').selectAll().where('deleted_at', 'is', null);
+    return this.#parts.context.metadata.get(live.orderBy('created_at').orderBy('id').limit(lit(1)));
   }
 
   /**
