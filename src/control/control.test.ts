@@ -356,7 +356,7 @@ test('recovery resumes an interrupted deletion and abandons an interrupted compu
   world.storage.deleteTimeline = () => (deleting.resolve(), lost);
   world.computes.start = () => (starting.resolve(), lost);
   world.control.deletedBranches.remove(created.project.id, branch.id);
-  const start = world.control.endpoints.lifecycle.start(created.project.id, other.endpoint.id);
+  const [startId] = world.control.endpoints.lifecycle.start(created.project.id, other.endpoint.id);
   await Promise.all([deleting.promise, starting.promise]);
   world.die();
 
@@ -365,7 +365,7 @@ test('recovery resumes an interrupted deletion and abandons an interrupted compu
   await world.restart();
   await world.control.operations.idle();
   assert(!world.storage.timelines.has(branch.timeline_id));
-  const operation = world.metadata.byId('operations', start.operationIds[0]!)!;
+  const operation = world.metadata.byId('operations', startId!)!;
   assert.equal(operation.status, 'failed');
   assert.match(operation.error!, /platform stopped/);
   for (const endpoint of world.control.endpoints.records.list(created.project.id)) {

@@ -7,7 +7,7 @@
  */
 import { join } from 'node:path';
 import type { Agent } from '../api/agent.ts';
-import { API_KEY_FILE_NAME, type Storage } from '../api/control.ts';
+import { API_KEY_FILE_NAME } from '../api/control.ts';
 import type { ShardState } from '../api/shards/layout.ts';
 import {
   type Admission,
@@ -21,13 +21,12 @@ import {
 import { forEachLimited } from '../base/concurrency/all-done.ts';
 import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import { StrataError } from '../base/errors.ts';
-import type { Logger } from '../base/log.ts';
 import { isLoopback } from '../base/net/addresses.ts';
 import { Branches, purgeProject } from './branches/branches.ts';
 import { SchemaBranches } from './branches/schema-branches.ts';
 import { ApiKeys } from './core/api-keys.ts';
 import { AuditLog } from './core/audit-log.ts';
-import type { ControlConfig, ControlContext } from './core/context.ts';
+import type { ControlContext } from './core/context.ts';
 import { KeyedMutex } from '../base/concurrency/keyed-mutex.ts';
 import { Operations } from './core/operations.ts';
 import { PASSWORD_KEY_FILE_NAME, SecretBox } from './core/secrets.ts';
@@ -74,16 +73,12 @@ const OWN_BUILDS_INTERVAL_MS = 30_000;
 const MERGE_BASES_INTERVAL_MS = 60_000;
 const SHARD_SWEEP_INTERVAL_MS = 60_000;
 
-export interface ControlOptions {
+export interface ControlOptions extends Pick<ControlContext, 'storage' | 'ownership' | 'config' | 'log'> {
   /** The metadata database. Closing the control plane does not close it. */
   readonly metadata: Metadata;
   readonly dataDirectory: string;
-  readonly storage: Storage;
   readonly agent: Agent;
   readonly disk?: DiskMonitor;
-  readonly ownership?: ControlContext['ownership'];
-  readonly config: ControlConfig;
-  readonly log: Logger;
   /** Returns the time in milliseconds since 1970. Defaults to the system clock. */
   readonly now?: () => number;
 }
@@ -249,9 +244,9 @@ export class Control implements WakeService {
   }
 
   /** Starts the background jobs, such as suspending idle endpoints and removing expired branches. */
-  startMonitors(intervalMs?: number): void {
+  startMonitors(): void {
     if (this.context.ownership?.replaced !== undefined) return;
-    this.idleMonitor.start(intervalMs);
+    this.idleMonitor.start();
     this.dueWork.start();
     this.follows.reconciler.reconcile();
     this.shards.monitor.start();

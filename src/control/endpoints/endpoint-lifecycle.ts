@@ -3,7 +3,7 @@
  *
  * The row's `state` is what users see, but only the compute agent knows whether a compute is running. All work on a
  * compute holds its endpoint's mutex, so a wake that arrives during a suspend waits and then starts the compute again.
- * Concurrent wakes of one endpoint share one start.
+ * Concurrent wakes of one endpoint share one start. `start`, `suspend`, `restart` and `update` return operation IDs.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type ComputeSpec, MEMORY_REASON, type StartedCompute } from '../../api/control.ts';
@@ -70,12 +70,6 @@ export interface HeldGateway {
   readonly isKeptAwake: boolean;
   /** Resumes admitting clients to the endpoint's compute. Never rejects. */
   release(): Promise<void>;
-}
-
-/** The endpoint after a change, and the operations that the change started. */
-export interface EndpointChange {
-  readonly endpoint: EndpointRow;
-  readonly operationIds: readonly string[];
 }
 
 export class EndpointLifecycle {
@@ -182,7 +176,7 @@ export class EndpointLifecycle {
     const endpoint = this.#records.find(endpointId);
     // The endpoint was deleted meanwhile, which is normal for a temporary endpoint.
     if (endpoint === undefined) return [];
-    const operationIds = needsRestart ? this.restart(endpoint.project_id, endpointId).operationIds : [];
+    const operationIds = needsRestart ? this.restart(endpoint.project_id, endpointId) : [];
     // Reconfigure the read replicas too: limits such as `max_connections` must be at least as high as the primary's.
     const followers =
       endpoint.type === 'read_only'
@@ -213,29 +207,28 @@ export class EndpointLifecycle {
   }
 
   /** Stores the endpoint's new options, and suspends its compute if they disable the endpoint. */
-  update(projectId: string, endpointId: string, options: EndpointOptions): EndpointChange {
+  update(projectId: string, endpointId: string, options: EndpointOptions): string[] {
     const operationId = this.#records.update(projectId, endpointId, options);
-    const stopped = options.disabled ? this.suspend(projectId, endpointId).operationIds : [];
-    return { endpoint: this.#records.get(projectId, endpointId), operationIds: [operationId, ...stopped] };
+    const stopped = options.disabled ? this.suspend(projectId, endpointId) : [];
+    return [operationId, ...stopped];
   }
 
   /** Starts the compute in the background. Does nothing if it is already running or starting. */
-  start(projectId: string, endpointId: string): EndpointChange {
+  start(projectId: string, endpointId: string): string[] {
     const row = this.#records.get(projectId, endpointId);
     this.#starting.get(endpointId)?.keep();
-    if (this.#running(endpointId) !== undefined || this.#starting.has(endpointId))
-      return { endpoint: row, operationIds: [] };
+    if (this.#running(endpointId) !== undefined || this.#starting.has(endpointId)) return [];
     const starting = this.#beginStart(row, 'start');
     starting.keep();
-    return { endpoint: this.#records.get(projectId, endpointId), operationIds: [starting.operationId] };
+    return [starting.operationId];
   }
 
   /** Suspends the compute in the background. */
-  suspend(projectId: string, endpointId: string): EndpointChange {
+  suspend(projectId: string, endpointId: string): string[] {
     const row = this.#records.get(projectId, endpointId);
     if (row.state !== 'active' && !this.#locks.isBusy(endpointId) && this.#running(endpointId) === undefined) {
       if (row.suspended_by_user === 0) this.#context.metadata.update('endpoints', endpointId, { suspended_by_user: 1 });
-      return { endpoint: row, operationIds: [] };
+      return [];
     }
     const change = { pending_state: 'idle', suspended_by_user: 1, updated_at: this.#context.now() } as const;
     const operationId = this.#begin('suspend_compute', row, change);
@@ -244,7 +237,7 @@ export class EndpointLifecycle {
       this.#withGatewayClosed(endpointId, () => this.#suspendNow(operationId, endpointId)),
     );
     this.#context.operations.inBackground(`suspend of endpoint ${endpointId}`, done);
-    return { endpoint: this.#records.get(projectId, endpointId), operationIds: [operationId] };
+    return [operationId];
   }
 
   /**
@@ -260,11 +253,9 @@ export class EndpointLifecycle {
     }
   }
 
-  restart(projectId: string, endpointId: string): EndpointChange {
+  restart(projectId: string, endpointId: string): string[] {
     if (this.#records.get(projectId, endpointId).state === 'active') this.wakes.noteInterruption(endpointId);
-    const suspended = this.suspend(projectId, endpointId);
-    const started = this.start(projectId, endpointId);
-    return { endpoint: started.endpoint, operationIds: [...suspended.operationIds, ...started.operationIds] };
+    return [...this.suspend(projectId, endpointId), ...this.start(projectId, endpointId)];
   }
 
   /**
@@ -390,7 +381,7 @@ export class EndpointLifecycle {
    * Hides the endpoint from users and stops its compute in the background. The row is deleted afterwards. If the caller
    * has stopped the compute (`isStopped`), the branch's next primary need not wait until its files are deleted.
    */
-  remove(row: EndpointRow, { isStopped = false } = {}): EndpointChange & { readonly done: Promise<void> } {
+  remove(row: EndpointRow, { isStopped = false } = {}) {
     const { metadata, operations, now } = this.#context;
     const change = { deleted_at: row.deleted_at ?? now(), pending_state: 'idle' } as const;
     const operationId = this.#begin('suspend_compute', row, change);
@@ -403,7 +394,7 @@ export class EndpointLifecycle {
     const ended = done.catch(() => {});
     if (row.type === 'read_write' && !isStopped) void this.#removals.run(row.branch_id, () => ended);
     operations.inBackground(`removal of endpoint ${row.id}`, done);
-    return { endpoint: { ...row, ...change }, operationIds: [operationId], done };
+    return { endpoint: { ...row, ...change }, operationId, done };
   }
 
   /** Kills the compute and deletes its files. The caller must delete the endpoint's row. */

@@ -28,7 +28,7 @@ test('a data directory import creates a project with a root branch and reports i
   );
   assert.match(world.control.connectionUri(endpoint, 'me', 'shop'), /^postgresql:\/\/me:/);
   assert.equal(world.computes.specs.get(endpoint.id)?.adoption?.owner.name, 'me');
-  const { operationIds } = world.control.endpoints.lifecycle.restart(project.id, endpoint.id);
+  const operationIds = world.control.endpoints.lifecycle.restart(project.id, endpoint.id);
   await world.control.operations.idle();
   assert.equal(operationIds.length, 2);
   assert.equal(world.computes.specs.get(endpoint.id)?.adoption, undefined, 'once is enough');

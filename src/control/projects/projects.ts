@@ -138,12 +138,12 @@ export class Projects {
       (inserted) => this.#parts.catalog.insertDatabase(inserted.branch.id, databaseName, roleName),
     );
     await this.#parts.branches.finishCreate(operationId, branch.id);
-    const started = this.#parts.endpoints.lifecycle.start(project.id, endpoint.id);
+    const startIds = this.#parts.endpoints.lifecycle.start(project.id, endpoint.id);
     return {
       project: this.get(project.id),
       branch: this.#parts.branches.get(project.id, branch.id),
-      endpoint: started.endpoint,
-      operationIds: [operationId, ...started.operationIds],
+      endpoint: this.#parts.endpoints.records.get(project.id, endpoint.id),
+      operationIds: [operationId, ...startIds],
       password,
     };
   }

@@ -6,7 +6,6 @@ import { assertWithinSandbox } from '../../access/sandbox-limits.ts';
 import type { Control } from '../../control.ts';
 import { assertSizeAllowed } from '../../quotas/compute-quotas.ts';
 import { hasSizeOptions, sizeLimits } from '../compute-size.ts';
-import type { EndpointChange } from '../endpoint-lifecycle.ts';
 import { withPgSettings } from '../pg-settings.ts';
 import { rejectUnsupportedFields, endpointCreateFields, endpointUpdateFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
@@ -18,10 +17,13 @@ const SETTINGS_TIMEOUT_MS = 2_000;
 
 export function registerEndpoints({ serve, show, control }: ApiScope): void {
   const { branches, endpoints, context } = control;
-  const changed = (change: EndpointChange) => ({
-    endpoint: shapes.endpoint(change.endpoint, context.config, { sizeRefusal: endpoints.lifecycle.sizes?.refusal }),
-    operations: show.operations(change.operationIds),
+  const changed = (row: EndpointRow, operationIds: readonly string[]) => ({
+    endpoint: shapes.endpoint(row, context.config, { sizeRefusal: endpoints.lifecycle.sizes?.refusal }),
+    operations: show.operations(operationIds),
   });
+  /** Responds with the endpoint as it is after the given operations have begun. */
+  const begun = (params: { project: string; endpoint: string }, operationIds: readonly string[]) =>
+    changed(endpoints.records.get(params.project, params.endpoint), operationIds);
 
   serve('GET /projects/:project/branches/:branch/endpoints', async ({ branch }) => ({
     endpoints: await withLag(control, endpoints.records.ofBranch(branch.id)),
@@ -43,10 +45,10 @@ export function registerEndpoints({ serve, show, control }: ApiScope): void {
     assertSizeAllowed(context.metadata, branch, sizeLimits(endpoint)?.autoscaling_limit_max_cu);
     const made = endpoints.records.create(project, branch, endpoint);
     await control.shards.matchEndpoints(branch);
-    if (endpoints.lifecycle.isAsleep(made)) return changed({ endpoint: made, operationIds: [] });
+    if (endpoints.lifecycle.isAsleep(made)) return changed(made, []);
     await endpoints.lifecycle.resize(made.id);
     const operationIds = await endpoints.lifecycle.configure(made.id);
-    return changed({ endpoint: endpoints.records.get(project.id, made.id), operationIds });
+    return changed(endpoints.records.get(project.id, made.id), operationIds);
   });
 
   serve('GET /projects/:project/endpoints/:endpoint', async ({ params }) => {
@@ -70,14 +72,12 @@ export function registerEndpoints({ serve, show, control }: ApiScope): void {
     const home = homeOf(context.metadata, context.metadata.byId('branches', row.branch_id)!)!;
     assertSizeAllowed(context.metadata, home, sizeLimits(options)?.autoscaling_limit_max_cu);
     const checked = await withPgSettings(context, home, options, row);
-    const change = endpoints.lifecycle.update(project, endpoint, checked);
+    const operationIds = endpoints.lifecycle.update(project, endpoint, checked);
+    const updated = endpoints.records.get(project, endpoint);
     if (hasSizeOptions(options)) await endpoints.lifecycle.resize(endpoint);
-    if (checked.settings === undefined) return changed(change);
+    if (checked.settings === undefined) return changed(updated, operationIds);
     const restart = await endpoints.lifecycle.configure(endpoint);
-    return changed({
-      endpoint: endpoints.records.get(project, endpoint),
-      operationIds: [...change.operationIds, ...restart],
-    });
+    return begun(params, [...operationIds, ...restart]);
   });
 
   serve('DELETE /projects/:project/endpoints/:endpoint', async ({ params, project }, reply) => {
@@ -85,19 +85,20 @@ export function registerEndpoints({ serve, show, control }: ApiScope): void {
     // Like Neon, respond with 204 if the endpoint does not exist.
     if (endpoint?.project_id !== project.id) return reply.code(204).send();
     endpoints.shards.rejectNeeded(endpoint);
-    const change = changed(endpoints.lifecycle.remove(endpoint));
+    const removal = endpoints.lifecycle.remove(endpoint);
+    const change = changed(removal.endpoint, [removal.operationId]);
     await control.shards.matchEndpoints(context.metadata.byId('branches', endpoint.branch_id)!);
     return change;
   });
   serve('POST /projects/:project/endpoints/:endpoint/start', async ({ params }) => {
     await endpoints.lifecycle.awaitTurn(endpoints.records.get(params.project, params.endpoint));
-    return changed(endpoints.lifecycle.start(params.project, params.endpoint));
+    return begun(params, endpoints.lifecycle.start(params.project, params.endpoint));
   });
   serve('POST /projects/:project/endpoints/:endpoint/suspend', ({ params }) =>
-    changed(endpoints.lifecycle.suspend(params.project, params.endpoint)),
+    begun(params, endpoints.lifecycle.suspend(params.project, params.endpoint)),
   );
   serve('POST /projects/:project/endpoints/:endpoint/restart', ({ params }) =>
-    changed(endpoints.lifecycle.restart(params.project, params.endpoint)),
+    begun(params, endpoints.lifecycle.restart(params.project, params.endpoint)),
   );
 }
 
