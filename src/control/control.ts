@@ -35,6 +35,7 @@ import { ProductionPriority } from './production-priority.ts';
 import { every, ScheduledJobs } from './scheduled-jobs.ts';
 import { recoverJobs } from './job-recovery.ts';
 import { Catalog, prepareRole } from './endpoints/catalog.ts';
+import { endpointForClient } from './endpoints/client-endpoint.ts';
 import { type ConnectionParts, connectionUri, ownPlace } from './endpoints/connection-uri.ts';
 import { replicaOf } from './endpoints/replicas.ts';
 import { createEndpoints, type Endpoints } from './endpoints/endpoints.ts';
@@ -286,7 +287,7 @@ export class Control implements WakeService {
 
   async wake(request: EndpointRequest, signal: AbortSignal): Promise<Admission> {
     if (this.#isClosed) throw new StrataError('unavailable', 'the platform is stopping');
-    const endpoint = this.endpoints.records.resolve(request);
+    const endpoint = endpointForClient(this.context.metadata, request);
     const admission = await this.#admit(endpoint, request, signal);
     if (namesEndpoint(request)) return admission;
     return { ...admission, defaultEndpointId: replicaOf(endpoint) ?? endpoint.id };

@@ -2,7 +2,6 @@
  * The endpoint rows of the metadata database. Nothing here starts, stops or contacts a compute (see
  * endpoint-lifecycle.ts).
  */
-import type { EndpointRequest } from '../../api/wake.ts';
 import type { EndpointOptions } from '../../api/v2/endpoints.ts';
 import { StrataError } from '../../base/errors.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
@@ -14,7 +13,6 @@ import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import { type BranchRow, type EndpointRow, type ProjectRow, TEMPORARY_ENDPOINT } from '../metadata/metadata.ts';
 import { isPastCopy } from '../metadata/shard-layouts.ts';
 import { sizeLimitCu } from '../quotas/compute-quotas.ts';
-import { endpointForClient } from './client-endpoint.ts';
 import { hasSizeOptions, sizeColumns, sizeLimits } from './compute-size.ts';
 import { newEndpointAddress } from './endpoint-addresses.ts';
 import { unknownNextJob } from './pg-settings.ts';
@@ -160,10 +158,6 @@ export class EndpointRecords {
   row(endpointId: string): EndpointRow | undefined {
     const row = this.#context.metadata.byId('endpoints', endpointId);
     return row?.deleted_at === null ? row : undefined;
-  }
-
-  resolve(request: EndpointRequest): EndpointRow {
-    return endpointForClient(this.#context.metadata, request);
   }
 
   /**

@@ -5,6 +5,7 @@ import { Api } from '../../../test/clients/control-api.ts';
 import { rawSql } from '../../../test/raw-sql.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { fails, World } from '../../../test/harness/fake-world.ts';
+import { endpointForClient } from './client-endpoint.ts';
 
 /** Creates a branch without an endpoint. `hold()` keeps its compute in use until `end()` is called. */
 async function bareBranch(world: World) {
@@ -65,7 +66,10 @@ test('a temporary endpoint is hidden, and becomes regular if a user creates an e
   assert.equal((await listed(path)).length, 1);
   assert.throws(() => control.endpointFor(project.id, branch.id), fails('not-found', 'no endpoint'));
   const client = { user: 'u', database: 'd', serverAddress: '127.0.0.1', clientAddress: '127.0.0.1' };
-  assert.throws(() => control.endpoints.records.resolve({ ...client, endpointId: held.id }), fails('not-found'));
+  assert.throws(
+    () => endpointForClient(control.context.metadata, { ...client, endpointId: held.id }),
+    fails('not-found'),
+  );
 
   const settings = { pg_settings: { work_mem: '64MB' } };
   const asked = { endpoint: { branch_id: branch.id, type: 'read_write', name: 'mine', settings } };
