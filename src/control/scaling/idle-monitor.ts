@@ -51,12 +51,12 @@ export class IdleMonitor {
     this.#jobs = new JobWakes(context, endpoints);
   }
 
-  start(intervalMs: number = POLL_INTERVAL_MS): void {
+  start(): void {
     this.#timer = setInterval(() => {
       this.poll(CHECK_GAP_MS).catch((error: unknown) =>
         this.#context.log.error({ err: error }, 'could not check for idle endpoints'),
       );
-    }, intervalMs);
+    }, POLL_INTERVAL_MS);
     this.#timer.unref();
   }
 
