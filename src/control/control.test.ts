@@ -13,6 +13,7 @@ import { formatTimestampUs } from './core/timestamps.ts';
 import { fails, TEMPLATE_LSN, World, quietSample } from '../../test/harness/fake-world.ts';
 import type { CreatedProject } from './projects/projects.ts';
 import type { BranchRow } from './metadata/metadata.ts';
+import { resetPassword } from './branches/catalog-changes.ts';
 
 const never = new AbortController().signal;
 /** A connection request that specifies no endpoint. */
@@ -524,14 +525,14 @@ test('a new password applies to a running compute at once, and to a suspended on
   await world.control.operations.idle();
   const verifier = () => world.computes.catalogs.get(endpoint.id)!.passwords[0]!.scramVerifier;
   const before = verifier();
-  const { role } = await world.control.resetPassword(project.id, branch.id, 'stratadb_owner');
+  const { role } = await resetPassword(world.control, branch, 'stratadb_owner');
   await world.control.operations.idle();
   assert.equal(verifier(), role.scram_verifier);
   assert.notEqual(verifier(), before);
 
   world.control.endpoints.lifecycle.suspend(project.id, endpoint.id);
   await world.control.operations.idle();
-  const again = await world.control.resetPassword(project.id, branch.id, 'stratadb_owner');
+  const again = await resetPassword(world.control, branch, 'stratadb_owner');
   await world.control.operations.idle();
   assert.notEqual(verifier(), again.role.scram_verifier);
   await world.control.endpoints.lifecycle.wake(endpoint.id);
@@ -579,7 +580,7 @@ test('a branch created at a past LSN has the roles and passwords that Postgres h
   const then = computes.clusters.get(created.branch.timeline_id)!;
   const lsn = storage.commit(created.branch.timeline_id, world.nowMs * 1000);
   storage.commit(created.branch.timeline_id, world.nowMs * 1000);
-  await control.resetPassword(created.project.id, created.branch.id, 'stratadb_owner');
+  await resetPassword(control, created.branch, 'stratadb_owner');
   await control.operations.idle();
   computes.clusters.set(created.branch.timeline_id, {
     ...computes.clusters.get(created.branch.timeline_id)!,

@@ -322,25 +322,6 @@ export class Control implements WakeService {
     return Promise.resolve(this.context.computes.computeOf(processId));
   }
 
-  /** Gives the role a new random password. A running compute accepts it once the returned operation has finished. */
-  async resetPassword(projectId: string, branchId: string, roleName: string) {
-    const { metadata, operations } = this.context;
-    await this.endpoints.catalogSync.refreshOrWake(this.branches.changeable(projectId, branchId));
-    this.catalog.loginRole(branchId, roleName);
-    const renewed = await prepareRole(roleName);
-    const { branch, operationId } = metadata.transaction(() => {
-      const row = this.branches.changeable(projectId, branchId);
-      this.catalog.role(branchId, roleName);
-      this.catalog.setPassword(row, renewed);
-      return { branch: row, operationId: operations.begin('apply_config', { projectId, branchId }) };
-    });
-    operations.inBackground(
-      `password change of role ${roleName}`,
-      this.endpoints.catalogSync.applyCatalog(branch, operationId),
-    );
-    return { role: this.catalog.role(branchId, roleName), password: renewed.password, operationId };
-  }
-
   /**
    * Generates the passwords for the connection strings of a new branch that does not have its parent's, and returns
    * them by role. They are then known before the branch's first start, and even if the project stores no passwords.

@@ -35,6 +35,22 @@ export async function createRole(
   }
 }
 
+/** Gives the role a new random password. A running compute accepts it once the returned operation has finished. */
+export async function resetPassword(parts: BranchParts, { project_id: projectId, id }: BranchRow, name: string) {
+  const { context, catalog, branches, endpoints } = parts;
+  const { metadata, operations } = context;
+  catalog.loginRole(id, name);
+  const renewed = await prepareRole(name);
+  const { branch, operationId } = metadata.transaction(() => {
+    const row = branches.changeable(projectId, id);
+    catalog.role(id, name);
+    catalog.setPassword(row, renewed);
+    return { branch: row, operationId: operations.begin('apply_config', { projectId, branchId: id }) };
+  });
+  operations.inBackground(`password change of role ${name}`, endpoints.catalogSync.applyCatalog(branch, operationId));
+  return { role: catalog.role(id, name), password: renewed.password, operationId };
+}
+
 /**
  * Applies a change to a role or database, and resolves to its operation ID. First checks again that the branch may be
  * changed, because a restore may have started since the request arrived.

@@ -2,6 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { fails, World } from '../../../test/harness/fake-world.ts';
+import { resetPassword } from '../branches/catalog-changes.ts';
 
 async function withReplica(world: World) {
   const { project, branch, endpoint: writer } = await world.control.projects.create({});
@@ -72,7 +73,7 @@ test('a new password reaches running read replicas while the primary is suspende
   await control.endpoints.lifecycle.wake(replica.id);
   control.endpoints.lifecycle.suspend(project.id, writer.id);
   await control.operations.idle();
-  await control.resetPassword(project.id, branch.id, 'stratadb_owner');
+  await resetPassword(control, branch, 'stratadb_owner');
   while (world.computes.running(writer.id) === undefined) await sleep(1);
   await control.operations.idle();
   assert.equal(world.computes.catalogs.get(writer.id)?.passwords.length, 1);

@@ -13,6 +13,7 @@ import type { BranchRow } from '../metadata/metadata.ts';
 import { operation } from '../routes/shapes.ts';
 import { formatTimestampUs } from '../core/timestamps.ts';
 import { restoreBranch } from './restores.ts';
+import { resetPassword } from '../branches/catalog-changes.ts';
 
 /** Creates a project, and returns helpers that commit to and restore its branches. */
 async function shop(world: World) {
@@ -46,10 +47,10 @@ function namesOf(world: World): string[] {
 test("a restore preserves the branch's ID, endpoint and passwords, and creates a backup", async () => {
   await using world = new World();
   const { control, computes, storage } = world;
-  const { project, main, endpoint, commit, row, restore } = await shop(world);
+  const { main, endpoint, commit, row, restore } = await shop(world);
   const good = commit(main);
   const bad = commit(main);
-  const { password } = await control.resetPassword(project.id, main.id, 'stratadb_owner');
+  const { password } = await resetPassword(control, main, 'stratadb_owner');
   await control.operations.idle();
   const uri = control.connectionUri(endpoint, 'stratadb_owner', 'stratadb');
   const before = row(main);

@@ -3,7 +3,7 @@
  * can change them too. Roles and databases that belong to Postgres or Strata cannot be created or changed.
  */
 import { StrataError } from '../../../base/errors.ts';
-import { changeCatalog, createRole } from '../catalog-changes.ts';
+import { changeCatalog, createRole, resetPassword } from '../catalog-changes.ts';
 import { assertDatabaseName, assertRoleName, isClusterDatabase, isReservedRole } from '../../core/identifiers.ts';
 import type { ListedDatabase } from '../../endpoints/catalog.ts';
 import type { BranchRow, RoleRow } from '../../metadata/metadata.ts';
@@ -77,10 +77,11 @@ export function registerCatalog({ serve, show, control }: ApiScope): void {
       const options = { remoteHost: remoteHostOf(request), passwordOf: () => password };
       return control.connectionUri(control.endpointFor(project, branch), role, database, options);
     };
-    await endpoints.catalogSync.refreshOrWake(branches.changeable(project, branch));
+    const home = branches.changeable(project, branch);
+    await endpoints.catalogSync.refreshOrWake(home);
     // Build the connection string once before the password is reset, so that invalid arguments are rejected first.
     connection(undefined);
-    const { role: row, operationId, password } = await control.resetPassword(project, branch, role);
+    const { role: row, operationId, password } = await resetPassword(control, home, role);
     return { ...roleChanged(row, operationId, password), connection_uri: connection(password) };
   });
 
