@@ -21,6 +21,8 @@ const OPTIONS = '-smp 1 -m 4096 -nic none -nodefaults -display none -no-reboot -
 const KERNEL_OPTIONS =
   'root=/dev/nvme0n1 rootwait rw loglevel=1 quiet panic=-1 mitigations=off norandmaps tsc=reliable ' +
   'systemd.default_timeout_start_sec=900';
+/** With `rootwait`, a kernel that does not find its disk waits forever. */
+const BOOT_TIMEOUT_MS = 5 * 60_000;
 
 export type Architecture = keyof typeof MACHINES;
 
@@ -46,7 +48,11 @@ export class Guest {
     this.#qemu = spawn('setpriv', ['--pdeathsig', 'KILL', qemu, ...args]);
     this.#qemu.stderr.pipe(process.stderr);
     this.#lines = createInterface({ input: this.#qemu.stdout })[Symbol.asyncIterator]();
-    await this.#read();
+    const deadline = setTimeout(() => {
+      process.stderr.write(`the guest has not booted within ${BOOT_TIMEOUT_MS / 60_000} minutes\n`);
+      void this.stop();
+    }, BOOT_TIMEOUT_MS);
+    await this.#read().finally(() => clearTimeout(deadline));
   }
 
   /** Runs a script with `bash -e`, and resolves to its output and errors. Rejects if it fails. */
