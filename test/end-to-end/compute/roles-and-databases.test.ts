@@ -108,6 +108,7 @@ describe('the API creates, changes and deletes Postgres roles and databases', ()
     const changed = await call(200, 'PATCH', 'databases/shop', {
       database: { name: 'Shop 2', owner_name: 'stratadb_owner' },
     });
+    await call(404, 'PATCH', 'databases/Shop 2', { database: { owner_name: '' } });
     assert.deepEqual([changed.database!.id, changed.database!.owner_name], [database!.id, 'stratadb_owner']);
     await call(201, 'POST', 'databases', { database: { name: 'shop', owner_name: 'carol' } });
     assert.equal(await databases(), 'Shop 2|stratadb_owner\nshop|carol\nstratadb|stratadb_owner');

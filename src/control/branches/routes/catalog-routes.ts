@@ -109,7 +109,8 @@ export function registerCatalog({ serve, show, control }: ApiScope): void {
     const database = catalog.database(branch.id, name);
     const newName = body.database.name === name ? undefined : body.database.name;
     if (newName !== undefined) assertDatabaseName(newName);
-    const ownerName = body.database.owner_name && catalog.role(branch.id, body.database.owner_name).name;
+    const { owner_name: ownerName } = body.database;
+    if (ownerName !== undefined) catalog.role(branch.id, ownerName);
     if (newName === undefined && ownerName === undefined) return databaseChanged(database, []);
     const change = { kind: 'change-database', name, newName, ownerName } as const;
     const operationId = await changeCatalog(control, branch, change, () => {
