@@ -1,7 +1,8 @@
 /** Runs the scheduled jobs, such as branch expiration. Every few seconds, each job checks whether it has work to do. */
 import type { Logger } from '../base/log.ts';
+import { tunable } from '../base/process/tunable.ts';
 
-const CHECK_INTERVAL_MS = 5_000;
+const CHECK_INTERVAL_MS = tunable('SCHEDULE_MS', 5_000);
 
 export class ScheduledJobs {
   readonly #log: Logger;

@@ -15,6 +15,7 @@ import { LOOPBACK } from '../base/net/addresses.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
 import { findCpus, SharedCpu } from '../base/process/cpu-affinity.ts';
 import { type RpcMethod, serveRpc } from '../base/net/rpc.ts';
+import { tunable } from '../base/process/tunable.ts';
 import type { StoreAccess } from '../base/store-access.ts';
 import { Identity } from '../base/trust/identity.ts';
 import { Issuer } from '../base/trust/issuer.ts';
@@ -72,7 +73,7 @@ export async function startStorageServices(config: ServicesConfig, cleanup: Clea
   const { directory, secrets, pooledPort, log } = host;
   const few = findCpus();
   const cpus = few === undefined ? undefined : new SharedCpu(few, log);
-  const lifetimeMs = Number(process.env['STRATA_TEST_TOKEN_SECONDS'] ?? TOKEN_SECONDS) * 1000;
+  const lifetimeMs = tunable('TOKEN_SECONDS', TOKEN_SECONDS) * 1000;
   const issuer = new Issuer({ secret: secrets.platformSecret, lifetimeMs });
   const token = await ownIdentity(issuer, 'control', log, cleanup);
   const server = await serveRpc({

@@ -20,6 +20,7 @@
 import type { OffloadLimits } from '../api/process-config.ts';
 import type { Logger } from '../base/log.ts';
 import { toStrataError } from '../base/errors.ts';
+import { tunable } from '../base/process/tunable.ts';
 import { historyUpTo } from '../consensus/term-history.ts';
 import { formatLsn, type Lsn, segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
 import { removalHorizon } from './retained-wal.ts';
@@ -42,10 +43,12 @@ export interface OffloaderOptions {
   readonly limits?: Partial<OffloadLimits>;
 }
 
+const QUIET_MS = tunable('OFFLOAD_SECONDS', 15) * 1000;
+
 export const DEFAULT_OFFLOAD_LIMITS: OffloadLimits = {
-  quietMs: 15_000,
+  quietMs: QUIET_MS,
   busyMs: 300_000,
-  turnMs: 10_000,
+  turnMs: (QUIET_MS * 2) / 3,
   keptSegments: 2,
   readerBytesMax: 1024 * 1024 * 1024,
   lookMs: 1_000,

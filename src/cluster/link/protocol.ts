@@ -26,6 +26,7 @@ import type { NodeRole } from '../../api/cluster-options.ts';
 import type { ServiceAddress } from '../../api/process-config.ts';
 import type { SafekeeperSet } from '../../api/safekeeper-set.ts';
 import type { VersionRange } from '../../base/net/versions.ts';
+import { tunable } from '../../base/process/tunable.ts';
 import { DEFAULT_UPLOAD_INTERVAL_MS, type StoreAccess } from '../../base/store-access.ts';
 import type { Credentials } from '../../base/trust/credentials.ts';
 import type { Roster } from '../../base/trust/revocations.ts';
@@ -34,7 +35,7 @@ import type { Roster } from '../../base/trust/revocations.ts';
 export const LINK_VERSIONS: VersionRange = { oldest: 2, newest: 19 };
 export const HEARTBEAT_MS = 1_000;
 /** A node is down after this many consecutive missed heartbeats. Tests on an overloaded machine raise it. */
-export const MISSED_HEARTBEATS_MAX = Number(process.env['STRATA_TEST_MISSED_HEARTBEATS'] || 5);
+export const MISSED_HEARTBEATS_MAX = tunable('MISSED_HEARTBEATS', 5);
 export const SAFEKEEPER_COUNT = 3;
 
 /** Applies to a node that has not had orders from release 0.10 or later. */

@@ -6,6 +6,7 @@
  * one by one, children first.
  */
 import { StrataError } from '../../base/errors.ts';
+import { tunable } from '../../base/process/tunable.ts';
 import { db } from '../metadata/query.ts';
 import { auditAutomaticChange, projectRemoval } from '../audit/automatic-changes.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
@@ -15,7 +16,7 @@ const RECOVERY_SECONDS = 7 * 86_400;
 
 /** Returns how long a deleted project or branch can be recovered. */
 export function recoveryMs(): number {
-  return 1000 * Number(process.env['STRATA_TEST_RECOVERY_SECONDS'] ?? RECOVERY_SECONDS);
+  return 1000 * tunable('RECOVERY_SECONDS', RECOVERY_SECONDS);
 }
 
 export class DeletedProjects {

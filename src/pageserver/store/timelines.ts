@@ -17,6 +17,7 @@ import { BASE_LEASE_KIND } from '../../api/bases.ts';
 import { allDone } from '../../base/concurrency/all-done.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
+import { tunable } from '../../base/process/tunable.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { PgVersion } from '../../postgres/version.ts';
@@ -100,7 +101,7 @@ export const DEFAULT_LIMITS: StoreLimits = {
   collectBytesMin: 16 * 1024 * 1024,
   largeMergeBytes: 256 * 1024 * 1024,
   mergePauseMs: 5_000,
-  leaseMs: LEASE_MS,
+  leaseMs: tunable('LEASE_SECONDS', LEASE_MS / 1000) * 1000,
 };
 
 export interface TimelinesOptions {
