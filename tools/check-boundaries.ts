@@ -7,9 +7,6 @@
 import { globSync, readFileSync } from 'node:fs';
 import { basename, dirname, join, resolve } from 'node:path';
 import { staleResults } from '../bench/results/render.ts';
-import { tableViolations } from '../test/runner/affected.ts';
-import { quickSuiteViolations } from '../test/runner/quick-suite.ts';
-import { allFiles } from '../test/runner/tiers.ts';
 import { clientViolations } from './client-boundary.ts';
 import { ALLOWED, MAX_FILES_PER_DIRECTORY, SUBDIRECTORIES } from './layout.ts';
 import { brokenLinks } from './links.ts';
@@ -35,8 +32,6 @@ const modules = paths.filter((path) => /\.tsx?$/.test(path) && !/\.test\.tsx?$/.
 const linesOf = new Map(modules.map((path) => [path, readFileSync(join(source, path), 'utf8').split('\n')]));
 const importsOf = new Map(modules.map((path) => [path, readImports(path)]));
 
-process.chdir(root); // The test runner's paths are relative to the repository root.
-const testFiles = allFiles();
 const forbidden = modules.flatMap(forbiddenImports);
 const violations = [
   ...brokenLinks(root),
@@ -49,8 +44,6 @@ const violations = [
   ...crowdedDirectories(),
   ...longLines(),
   ...foreignPackageCommands(),
-  ...tableViolations(testFiles),
-  ...quickSuiteViolations(testFiles),
   // Report cycles only if there is no forbidden import, because one such import can close dozens of cycles.
   ...(forbidden.length > 0 ? [] : cycles()),
 ];

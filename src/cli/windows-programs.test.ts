@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { quoteForBatch } from './windows-programs.ts';
 
-// `npm run test:client` runs batch files under Wine.
+// `test/client-systems` runs batch files under Wine.
 test('an argument of a batch file is quoted so that cmd.exe interprets none of it', () => {
   const cases: readonly (readonly [string, string])[] = [
     ['--watch', '--watch'],

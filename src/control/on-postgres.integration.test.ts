@@ -9,7 +9,7 @@ import { globSync } from 'node:fs';
 import { text } from 'node:stream/consumers';
 import { test } from 'node:test';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';
-import { testsAll } from '../../test/extent.ts';
+import { isSlowRun } from '../../test/extent.ts';
 
 const ALWAYS = ['audit-log', 'bad-input', 'consumption', 'earlier-merges', 'pinned-merge-bases', 'restores', 'routes'];
 const OTHERS = [
@@ -17,7 +17,7 @@ const OTHERS = [
   ...['branch-expiry', 'catalog-locks', 'control', 'deleted-branches', 'endpoint-addresses', 'imports'],
   ...['schema-branches', 'settings', 'snapshots', 'temporary-endpoints'],
 ];
-const FILES = testsAll ? [...ALWAYS, ...OTHERS] : ALWAYS;
+const FILES = isSlowRun ? [...ALWAYS, ...OTHERS] : ALWAYS;
 
 test("the control plane's tests also pass with the metadata in Postgres", async () => {
   await using server = new VanillaPostgres(17);

@@ -104,9 +104,7 @@ export function runPageserverProcess(): Promise<void> {
     const generations = new GenerationsClient({ ...supervisor, token: identity });
     const store = await openObjectStore(url, { retry: BRIEF_RETRY, access });
     const remote = { store, generations, ...(cacheBytes === undefined ? {} : { cacheBytes }) };
-    const leaseSeconds = process.env['STRATA_TEST_LEASE_SECONDS'];
-    const limits = leaseSeconds === undefined ? {} : { leaseMs: Number(leaseSeconds) * 1000 };
-    const service = await runPageserver({ ...config, limits, identity, remote, log });
+    const service = await runPageserver({ ...config, identity, remote, log });
     return { service, ready: { rpcPort: service.rpcPort, pagePort: service.pagePort } };
   });
 }

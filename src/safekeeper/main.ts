@@ -86,14 +86,11 @@ const PRESENCE_INTERVAL_MS = 5_000;
 export function runSafekeeperProcess(): Promise<void> {
   return runServiceProcess(async (config: SafekeeperProcessConfig, identity) => {
     const log = createLog({ name: `safekeeper-${config.nodeId}` });
-    const offloadSeconds = process.env['STRATA_TEST_OFFLOAD_SECONDS'];
-    const quietMs = Number(offloadSeconds) * 1000;
-    const offload = offloadSeconds === undefined ? {} : { offload: { quietMs, turnMs: quietMs / 5 } };
     const onLost = (path: string): never => {
       log.fatal({ path }, 'files have disappeared from the data directory; restarting with the remaining files');
       process.exit(1);
     };
-    const service = await runSafekeeper({ ...offload, ...config, identity, log, onLost });
+    const service = await runSafekeeper({ ...config, identity, log, onLost });
     return { service, ready: { port: service.port } };
   });
 }

@@ -1,10 +1,10 @@
 /** Sends many API requests quickly, by pipelining them on one connection. */
 import assert from 'node:assert/strict';
 import type { Socket } from 'node:net';
-import { testsAll } from '../extent.ts';
+import { isSlowRun } from '../extent.ts';
 
 /** The number of rejected requests that the audit log's tests send. */
-export const FLOOD_SIZE = testsAll ? 200_000 : 4_000;
+export const FLOOD_SIZE = isSlowRun ? 200_000 : 4_000;
 const BATCH_SIZE = 200;
 
 /** Sends `FLOOD_SIZE` requests for different missing projects, with the keys in turn. Asserts that all are rejected. */

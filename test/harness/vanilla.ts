@@ -1,13 +1,15 @@
 /**
- * A stock Postgres for import and export tests, started by pg_ctl without any part of Strata. Also has the helpers that
+ * A stock Postgres for import and export tests, started without any part of Strata. Also has the helpers that
  * compare it with a branch: the contents of every table, sequence and large object of a database.
  */
 import assert from 'node:assert/strict';
-import { execFile } from 'node:child_process';
-import { chownSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { type ChildProcess, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { chownSync, closeSync, mkdirSync, mkdtempSync, openSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { readFile } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { promisify } from 'node:util';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { Client } from 'pg';
 import {
   findInstallation,
@@ -18,10 +20,10 @@ import {
   unprivilegedUser,
 } from '../../src/compute/process/installation.ts';
 import { PG_VERSIONS, type PgVersion } from '../../src/postgres/version.ts';
-import { testsAll } from '../extent.ts';
+import { isSlowRun } from '../extent.ts';
 import { initdb } from './initdb.ts';
 
-const run = promisify(execFile);
+const STOP_SIGNALS = { smart: 'SIGTERM', fast: 'SIGINT', immediate: 'SIGQUIT' } as const;
 
 // The synchronous code below may need any major version, so missing ones are downloaded here, where `await` is
 // possible.
@@ -29,11 +31,11 @@ for (const pgVersion of PG_VERSIONS) await provideInstallation({ pgVersion }, ()
 
 /**
  * Returns true if a slow test should run on the Postgres major version `version`. By default the test runs only on the
- * version `always`, because versions differ little. Set `STRATA_TEST_ALL` to run all versions, or
- * `STRATA_TEST_PG_VERSION` to add one.
+ * version `always`, because versions differ little. The slow run has all versions, and
+ * `STRATA_TEST_PG_VERSION` adds one.
  */
 export function testsVersion(version: number, always: number): boolean {
-  return version === always || testsAll || String(version) === process.env['STRATA_TEST_PG_VERSION'];
+  return version === always || isSlowRun || String(version) === process.env['STRATA_TEST_PG_VERSION'];
 }
 
 export class VanillaPostgres implements AsyncDisposable {
@@ -42,7 +44,7 @@ export class VanillaPostgres implements AsyncDisposable {
   readonly #directory: string;
   readonly #user = unprivilegedUser();
   readonly #clients: Client[] = [];
-  #isRunning = false;
+  #server: ChildProcess | undefined;
   #superuser = 'postgres';
 
   /**
@@ -80,21 +82,33 @@ export class VanillaPostgres implements AsyncDisposable {
     env: Readonly<Record<string, string>> = {},
   ): Promise<void> {
     const all = { listen_addresses: '', unix_socket_directories: this.#directory, ...settings };
-    const options = Object.entries(all).map(([name, value]) => `-c ${name}='${value}'`);
-    const args = ['start', '-w', '-D', this.dataDir, '-l', join(this.#directory, 'log'), '-o', options.join(' ')];
-    try {
-      await this.#program('pg_ctl', args, env);
-    } catch (error) {
-      const { stdout } = await run('tail', ['-n', '30', join(this.#directory, 'log')]);
-      throw new Error(`pg_ctl start failed: ${stdout}`, { cause: error });
+    const options = Object.entries(all).flatMap(([name, value]) => ['-c', `${name}=${value}`]);
+    const logPath = join(this.#directory, 'log');
+    const log = openSync(logPath, 'a');
+    const server = spawn(join(this.installation.binDir, 'postgres'), ['-D', this.dataDir, ...options], {
+      cwd: this.#directory,
+      env: { ...installationEnvironment(this.installation), LC_ALL: 'C.UTF-8', ...env },
+      stdio: ['ignore', log, log],
+      ...this.#user,
+    });
+    closeSync(log);
+    server.unref();
+    this.#server = server;
+    // As for pg_ctl, the first line of this file has the process ID, and the eighth has the server's state.
+    const isReady = new RegExp(`^${server.pid}\\n(.*\\n){6}(ready|standby)`);
+    while (!isReady.test(await readFile(join(this.dataDir, 'postmaster.pid'), 'utf8').catch(() => ''))) {
+      if (hasEnded(server)) throw new Error(`Postgres did not start: ${readFileSync(logPath, 'utf8').slice(-4000)}`);
+      await sleep(5);
     }
-    this.#isRunning = true;
   }
 
-  async stop(mode = 'fast'): Promise<void> {
+  async stop(mode: keyof typeof STOP_SIGNALS = 'fast'): Promise<void> {
     await Promise.all(this.#clients.splice(0).map(async (client) => client.end()));
-    if (this.#isRunning) await this.#program('pg_ctl', ['stop', '-w', '-m', mode, '-D', this.dataDir]);
-    this.#isRunning = false;
+    const server = this.#server;
+    if (server === undefined || hasEnded(server)) return;
+    server.ref();
+    server.kill(STOP_SIGNALS[mode]);
+    await once(server, 'exit');
   }
 
   /** Opens a connection, which is closed when the server stops. */
@@ -121,15 +135,10 @@ export class VanillaPostgres implements AsyncDisposable {
     await this.stop('immediate').catch(() => {});
     rmSync(this.#directory, { recursive: true, force: true, maxRetries: 20 });
   }
+}
 
-  async #program(name: string, args: readonly string[], env: Readonly<Record<string, string>> = {}): Promise<void> {
-    const { installation } = this;
-    await run(join(installation.binDir, name), [...args], {
-      cwd: this.#directory,
-      env: { ...installationEnvironment(installation), LC_ALL: 'C.UTF-8', ...env },
-      ...(this.#user === undefined ? {} : { uid: this.#user.uid, gid: this.#user.gid }),
-    });
-  }
+function hasEnded({ exitCode, signalCode }: ChildProcess): boolean {
+  return exitCode !== null || signalCode !== null;
 }
 
 /** Creates a temporary directory that the Postgres user can enter, to hold exported data directories. */

@@ -3,8 +3,10 @@ import childProcess from 'node:child_process';
 import { registerHooks, syncBuiltinESMExports } from 'node:module';
 import { createServer } from 'node:net';
 import { relative } from 'node:path';
+import { afterEach } from 'node:test';
 import { isMainThread } from 'node:worker_threads';
 import { FREE_PORTS } from '../../src/base/net/free-port.ts';
+import { CPU_PREFIX, cpuSeconds } from './cpu-time.ts';
 import { needsDisk } from './scratch.ts';
 import { tierOf } from './tiers.ts';
 
@@ -15,9 +17,22 @@ if (isMainThread) {
   seedPropertyTests();
   if (tierOf(file) === 'unit') forbidProcesses();
   else if (!needsDisk(file)) process.env['TMPDIR'] = process.env['STRATA_TEST_SCRATCH'];
+  reportCpuTime(tierOf(file) !== 'unit');
   await claimPortRange();
   const stateUrl = process.env['STRATA_TEST_STATE'];
   if (stateUrl !== undefined) await (await import('../open-metadata.ts')).prepareSchemas(stateUrl);
+}
+
+function reportCpuTime(isOfEachTest: boolean): void {
+  process.once('exit', () => console.error(`${CPU_PREFIX.file}${cpuSeconds().toFixed(1)}`));
+  if (!isOfEachTest) return;
+  let before = 0;
+  // A test's time includes the hooks and the background work since the previous test.
+  afterEach((context) => {
+    const now = cpuSeconds();
+    if ('diagnostic' in context) context.diagnostic(`${CPU_PREFIX.test}${Math.max(0, now - before).toFixed(1)}`);
+    before = now;
+  });
 }
 
 /** Makes fast-check use the seed of the run. fast-check is loaded only on demand, because most files do not use it. */

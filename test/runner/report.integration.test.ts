@@ -12,6 +12,7 @@ import { promisify } from 'node:util';
 
 interface Run {
   readonly members?: string[];
+  readonly only?: string;
   readonly options?: string[];
   readonly stallMs?: number;
 }
@@ -19,7 +20,7 @@ interface Run {
 async function reportOn(
   t: TestContext,
   code: string,
-  { members, options = [], stallMs = 0 }: Run = {},
+  { options = [], stallMs = 0, ...job }: Run = {},
 ): Promise<string> {
   const cwd = mkdtempSync(join(tmpdir(), 'strata-report-'));
   t.after(() => rmSync(cwd, { recursive: true }));
@@ -30,7 +31,7 @@ async function reportOn(
     const execArgv = ['--import=${new URL('blocking-output.ts', import.meta.url).href}', ...${JSON.stringify(options)}];
     const events = run({ files: ['sample.mjs'], execArgv });
     events.once('test:pass', () => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ${stallMs}));
-    await report.follow({ file: 'sample.mjs', members: ${JSON.stringify(members)} }, events);
+    await report.follow({ file: 'sample.mjs', ...${JSON.stringify(job)} }, events);
     report.printSummary();`;
   writeFileSync(join(cwd, 'runner.mjs'), runner);
   return (await promisify(execFile)(process.execPath, ['runner.mjs'], { cwd, env: {} })).stdout;
@@ -39,7 +40,7 @@ async function reportOn(
 test('the report prints one line for a passing file, and counts skipped tests by reason', async (t) => {
   const code = `describe('s', () => { test('a', () => console.log('noise')); test('b', { skip: 'no psql' }) })`;
   const expected =
-    /^\[1\/1\] +0:\d\d ✔ sample.mjs \(\d+ s, 1 skipped\)\s+Skipped:\s+1 {2}no psql\s+Tests: 1 passed, 0 failed, 1 skipped/;
+    /^\[1\/1\] +0:\d\d ✔ sample.mjs \(\d+ s, \d+ s of CPU, 1 skipped\)\s+Skipped:\s+1 {2}no psql\s+Tests: 1 passed, 0 failed, 1 skipped/;
   assert.match(await reportOn(t, code), expected);
 });
 
@@ -55,6 +56,11 @@ test('the report shows a file in which no test has run as skipped, and counts su
 test('the report has every result of a process that exits while the runner is busy', async (t) => {
   const code = `for (let n = 0; n < 1000; n++) test('name '.repeat(50) + n, () => {})`;
   assert.match(await reportOn(t, code, { options: ['--test-force-exit'], stallMs: 2000 }), /Tests: 1000 passed/);
+});
+
+test('a file fails if the test that the quick suite names has not run', async (t) => {
+  const output = await reportOn(t, `test('a', { skip: 'no psql' })`, { only: 'a' });
+  assert.match(output, /no test with "a" in its name has run[^]*0 passed, 1 failed/);
 });
 
 test('a batch fails if one of its files has no result', async (t) => {

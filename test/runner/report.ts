@@ -2,6 +2,8 @@
 import { basename, relative } from 'node:path';
 import type { TestEvent } from 'node:test/reporters';
 import { inspect } from 'node:util';
+import { SLOW_REASON } from '../extent.ts';
+import { CPU_PREFIX } from './cpu-time.ts';
 import { type Job, nameOf } from './plan.ts';
 
 const SLOWEST_COUNT = 10;
@@ -37,6 +39,7 @@ export class Report {
   readonly #isVerbose: boolean;
   #endedCount = 0;
   #passedCount = 0;
+  #cpuSeconds = 0;
   /** node:test does not run the function of a skipped suite, so the number of its tests is unknown. */
   #skippedSuiteCount = 0;
 
@@ -52,15 +55,25 @@ export class Report {
     const jobName = isBatch ? basename(job.file, '.mjs') : nameOf(job);
     const output: string[] = [];
     let hasFailed = false;
+    let cpuSeconds = 0;
+    let testLine: number | undefined;
     const tallies = new Map<string, Tally>();
     let tally: Tally = { passedCount: 0, skipReasons: [] };
     if (!isBatch) tallies.set(jobName, tally);
     for await (const { type, data } of events) {
-      if (type === 'test:stdout' || type === 'test:stderr') output.push(data.message.trimEnd());
-      if (type === 'test:diagnostic' && data.file !== undefined) output.push(`ℹ ${data.message}`);
+      if (type === 'test:stdout' || type === 'test:stderr') {
+        if (data.message.startsWith(CPU_PREFIX.file)) cpuSeconds = Number(data.message.slice(CPU_PREFIX.file.length));
+        else output.push(data.message.trimEnd());
+      }
+      if (type === 'test:diagnostic' && data.file !== undefined) {
+        if (!data.message.startsWith(CPU_PREFIX.test)) output.push(`ℹ ${data.message}`);
+        else if (testLine !== undefined)
+          output[testLine] += ` (${data.message.slice(CPU_PREFIX.test.length)} s of CPU)`;
+      }
       if (type !== 'test:pass' && type !== 'test:fail') continue;
       const { name, details, skip } = data;
       const seconds = details.duration_ms / 1000;
+      testLine = undefined;
       if (job.major === undefined) this.names.push(name);
       if (isBatch && data.nesting === 0 && name.endsWith('.test.ts')) {
         // The suite of a batch's member is reported after its tests.
@@ -83,7 +96,7 @@ export class Report {
       } else if (isTest) {
         tally.passedCount++;
         this.#passedCount++;
-        if (this.#isVerbose) output.push(`✔ ${name} (${seconds.toFixed(1)} s)`);
+        if (this.#isVerbose) testLine = output.push(`✔ ${name} (${seconds.toFixed(1)} s)`) - 1;
       }
     }
     const unreported = job.members?.filter((name) => !tallies.has(name)) ?? [];
@@ -91,8 +104,13 @@ export class Report {
       hasFailed = true;
       this.#fail(jobName, new Error(`the process has ended without a result for ${unreported.join(', ')}`));
     }
+    if (job.only !== undefined && tally.passedCount === 0 && !hasFailed) {
+      hasFailed = true;
+      this.#fail(jobName, new Error(`no test with "${job.only}" in its name has run`));
+    }
     const seconds = (performance.now() - startMs) / 1000;
-    if (job.major === undefined && job.only === undefined && !isBatch) this.seconds.set(job.file, seconds);
+    this.#cpuSeconds += cpuSeconds;
+    if (job.major === undefined && !job.only && !isBatch) this.seconds.set(job.file, seconds);
     for (const name of job.members ?? [jobName]) {
       const { passedCount = 0, skipReasons = [] } = tallies.get(name) ?? {};
       this.results.set(name, { outcome: hasFailed ? 'failed' : passedCount > 0 ? 'passed' : 'skipped', skipReasons });
@@ -100,10 +118,12 @@ export class Report {
     const skipReasons = [...tallies.values()].flatMap((each) => each.skipReasons);
     this.#skipReasons.push(...skipReasons);
     const outcome = this.results.get(jobName)?.outcome ?? (hasFailed ? 'failed' : 'passed');
+    const skippedCount = skipReasons.filter((reason) => reason !== SLOW_REASON).length;
+    const times = `${seconds.toFixed(0)} s, ${cpuSeconds.toFixed(0)} s of CPU`;
     const note =
       outcome === 'skipped'
         ? (skipReasons[0] ?? 'it has no tests')
-        : `${seconds.toFixed(0)} s${skipReasons.length > 0 ? `, ${skipReasons.length} skipped` : ''}`;
+        : `${times}${skippedCount > 0 ? `, ${skippedCount} skipped` : ''}`;
     const position = `${++this.#endedCount}`.padStart(`${this.#jobCount}`.length);
     console.log(`[${position}/${this.#jobCount}] ${formatClock()} ${MARKS[outcome]} ${jobName} (${note})`);
     if (output.length > 0 && (hasFailed || this.#isVerbose)) console.log(indent(output.join('\n')));
@@ -131,7 +151,7 @@ export class Report {
       `\nTests: ${this.#passedCount} passed, ${this.failures.length} failed, ${skippedCount} skipped${suites}`,
     );
     const files = (['passed', 'failed', 'skipped'] as const).map((each) => `${filesWith(each).length} ${each}`);
-    console.log(`Files: ${files.join(', ')} in ${formatClock().trim()}`);
+    console.log(`Files: ${files.join(', ')} in ${formatClock().trim()}, with ${Math.round(this.#cpuSeconds)} s of CPU`);
   }
 
   #fail(test: string, error: Error): void {

@@ -1,7 +1,8 @@
 /** Prepares the environment of test files, and runs them. */
 import { execFile } from 'node:child_process';
-import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
-import { availableParallelism, constants, getPriority, setPriority } from 'node:os';
+import { hash } from 'node:crypto';
+import { chmodSync, existsSync, globSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { availableParallelism, constants, setPriority } from 'node:os';
 import { basename, join } from 'node:path';
 import { run } from 'node:test';
 import type { TestEvent } from 'node:test/reporters';
@@ -19,16 +20,16 @@ import type { Job } from './plan.ts';
 import { Report } from './report.ts';
 import { Sanitizers } from './sanitizers/sanitizers.ts';
 import { scratchParent } from './scratch.ts';
-import { failureEvent, scriptEvents } from './script-events.ts';
 import { tierOf } from './tiers.ts';
 
 /**
  * Number of files that run at once. It exceeds the number of CPUs, because most files spend part of their time waiting.
  */
-export const CONCURRENCY = Math.min(availableParallelism() + 2, 8);
+const CONCURRENCY = Number(process.env['STRATA_TEST_CONCURRENCY'] ?? Math.min(availableParallelism() + 2, 8));
 const TEST_TIMEOUT_MS = 600_000;
 const SLOW_TEST_TIMEOUT_MS = 3_600_000;
-const START_PRIORITY = getPriority();
+/** Each build deletes this file with `dist/`. */
+const PACKAGE_STAMP = 'dist/.sources';
 /** Test files that need an idle machine. They run last, one at a time. */
 const ALONE = new Set([
   // Autoscaling tests need a compute to use up its CPU quota, which is impossible while other tests take the CPUs.
@@ -37,51 +38,28 @@ const ALONE = new Set([
 ]);
 
 export interface RunOptions {
-  /** Additional environment variables of the tests. */
-  readonly env?: NodeJS.ProcessEnv;
   readonly isVerbose: boolean;
   readonly isSanitized: boolean;
-  readonly afterJob?: (report: Report) => void;
 }
 
 /** Runs the jobs, and prints their results. */
 export async function runJobs(jobs: readonly Job[], options: RunOptions): Promise<Report> {
-  const scripts = jobs.filter(({ command }) => command !== undefined);
-  const files = jobs.filter(({ command }) => command === undefined);
-  const {
-    unit = [],
-    together = [],
-    alone = [],
-  } = Object.groupBy(files, ({ file }) => (tierOf(file) === 'unit' ? 'unit' : ALONE.has(file) ? 'alone' : 'together'));
+  const groupOf = ({ file, isSlow }: Job) =>
+    tierOf(file) === 'unit' && !isSlow ? 'unit' : ALONE.has(file) ? 'alone' : 'together';
+  const { unit = [], together = [], alone = [] } = Object.groupBy(jobs, groupOf);
   const durations = readDurations();
   together.sort((a, b) => (durations.get(b.file) ?? 0) - (durations.get(a.file) ?? 0));
   const scratch = createScratch();
   const unitFiles = unit.map(({ file }) => file);
   const batches = writeBatches(unitFiles, scratch);
   const report = new Report(jobs.length - unit.length + batches.length, options.isVerbose);
-  const env = { STRATA_TEST_SEED: '1', ...PINNED_HOST, ...process.env, ...options.env };
-
-  if (files.length > 0) {
-    const sanitizers = options.isSanitized ? new Sanitizers(scratch) : undefined;
-    const prepared = { ...env, ...(await prepare(files, scratch, sanitizers)) };
-    // Run all tests at low priority. `strata scrub` lowers its own priority, and would otherwise get almost no CPU.
-    setPriority(constants.priority.PRIORITY_LOW);
-    const runFile = async (job: Job): Promise<void> => {
-      await report.follow(job, fileEvents(job, prepared, sanitizers));
-      options.afterJob?.(report);
-    };
-    await forEachLimited([...batches, ...together], CONCURRENCY, runFile);
-    for (const job of alone) await runFile(job);
-    try {
-      setPriority(START_PRIORITY);
-    } catch {
-      // Raising a priority needs a privilege. Without it, later tiers also run at low priority.
-    }
-  }
-  for (const job of scripts) {
-    await report.follow(job, scriptEvents(job.command!, env));
-    options.afterJob?.(report);
-  }
+  const sanitizers = options.isSanitized ? new Sanitizers(scratch) : undefined;
+  const env = { STRATA_TEST_SEED: '1', ...PINNED_HOST, ...process.env, ...(await prepare(jobs, scratch, sanitizers)) };
+  // Run all tests at low priority. `strata scrub` lowers its own priority, and would otherwise get almost no CPU.
+  setPriority(constants.priority.PRIORITY_LOW);
+  const runFile = (job: Job) => report.follow(job, fileEvents(job, env, sanitizers));
+  await forEachLimited([...together, ...batches], CONCURRENCY, runFile);
+  for (const job of alone) await runFile(job);
   report.printSummary();
   return report;
 }
@@ -107,7 +85,7 @@ async function prepare(jobs: readonly Job[], scratch: string, sanitizers?: Sanit
   }
   if (tiers.has('end-to-end')) {
     // Run the platforms from the built package, which starts faster than the sources.
-    work.push(promisify(execFile)(process.execPath, ['tools/build-package.ts']));
+    work.push(providePackage());
     env['STRATA_MAIN'] = 'dist/main.js';
   }
   if (sanitizers !== undefined) {
@@ -118,6 +96,16 @@ async function prepare(jobs: readonly Job[], scratch: string, sanitizers?: Sanit
   }
   await allDone(work);
   return env;
+}
+
+/** Builds `dist/`, unless none of its sources has changed since the runner last built it. */
+async function providePackage(): Promise<void> {
+  const exclude = ['**/*.test.ts', '**/*.tsbuildinfo', 'src/*/build'];
+  const sources = globSync(['{src,tools}/**/*.*', 'package*.json'], { exclude }).sort();
+  const stamp = hash('sha256', sources.map((file) => `${file} ${statSync(file).ctimeMs}`).join('\n'));
+  if (existsSync(PACKAGE_STAMP) && readFileSync(PACKAGE_STAMP, 'utf8') === stamp) return;
+  await promisify(execFile)(process.execPath, ['tools/build-package.ts']);
+  writeFileSync(PACKAGE_STAMP, stamp);
 }
 
 async function buildSanitizedShim({ flags }: Sanitizers, scratch: string): Promise<void> {
@@ -132,11 +120,21 @@ async function buildSanitizedShim({ flags }: Sanitizers, scratch: string): Promi
  * ended.
  */
 async function* fileEvents(job: Job, shared: NodeJS.ProcessEnv, sanitizers?: Sanitizers): AsyncIterable<TestEvent> {
-  const timeoutMs = shared['STRATA_TEST_ALL'] ? SLOW_TEST_TIMEOUT_MS : TEST_TIMEOUT_MS;
+  const timeoutMs = job.isSlow ? SLOW_TEST_TIMEOUT_MS : TEST_TIMEOUT_MS;
   const imports = ['blocking-output', 'preload'].map((name) => `--import=./test/runner/${name}.ts`);
   const execArgv = [...imports, `--test-timeout=${timeoutMs}`, '--test-force-exit'];
-  const env = { ...shared, ...(job.major !== undefined && { STRATA_TEST_PG_VERSION: String(job.major) }) };
+  const env = {
+    ...shared,
+    ...(job.major !== undefined && { STRATA_TEST_PG_VERSION: String(job.major) }),
+    ...(job.isSlow && { STRATA_TEST_SLOW: '1' }),
+  };
   const reports = sanitizers?.watch();
-  yield* run({ files: [job.file], execArgv, env, testNamePatterns: job.only });
+  yield* run({ files: [job.file], execArgv, env, only: job.isSlow, testNamePatterns: job.only || undefined });
   for (const text of reports?.() ?? []) yield failureEvent('a sanitizer has found an error while this file ran', text);
+}
+
+/** Returns the event of a failure that node:test has not seen. */
+function failureEvent(name: string, text: string): TestEvent {
+  const error = Object.assign(new Error(), { stack: text });
+  return { type: 'test:fail', data: { name, nesting: 0, details: { duration_ms: 0, error } } } as TestEvent;
 }

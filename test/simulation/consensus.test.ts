@@ -4,13 +4,13 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { testsAll } from '../extent.ts';
+import { isSlowRun } from '../extent.ts';
 import { simulate } from './cluster.ts';
 import { Violation } from './invariants.ts';
 import { type Bug, BUGS } from './simulated-acceptor.ts';
 
 const START_SEED = Number(process.env['STRATA_TEST_SEED'] ?? 1);
-const SEED_COUNT = testsAll ? 2_000 : 200;
+const SEED_COUNT = isSlowRun ? 2_000 : 200;
 const MAX_SEEDS_FOR_BUG = 2_000;
 /**
  * The planted bugs that can appear only if acceptors remove old WAL and prune their term histories. The tests of all

@@ -4,12 +4,12 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { testsAll } from '../extent.ts';
+import { isSlowRun } from '../extent.ts';
 import { Violation } from './invariants.ts';
 import { OWN_COPY_BUGS, simulateOwnCopy } from './own-copy-host.ts';
 
 const START_SEED = Number(process.env['STRATA_TEST_SEED'] ?? 1);
-const SEED_COUNT = testsAll ? 500 : 50;
+const SEED_COUNT = isSlowRun ? 500 : 50;
 const MAX_SEEDS_FOR_BUG = 400;
 
 test("WAL acknowledged after only Postgres' local flush survives every simulated crash", (context) => {

@@ -4,10 +4,10 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { badRequests } from '../../../test/clients/bad-requests.ts';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
-import { testsAll } from '../../../test/extent.ts';
+import { isSlowRun } from '../../../test/extent.ts';
 
 /** The sampling interval: the test sends every `SAMPLE`-th of its generated requests. */
-const SAMPLE = testsAll ? 1 : 13;
+const SAMPLE = isSlowRun ? 1 : 13;
 
 async function createProject(api: Api): Promise<{ project: string; branch: string; endpoint: string }> {
   const created = await api.ok(201, 'POST', '/projects', { project: {} });

@@ -1,4 +1,4 @@
-/** `npm run test:applications` also has Django, passlib and Werkzeug verify the hashes of their formats. */
+/** `test/applications/run` also has Django, passlib and Werkzeug verify the hashes of their formats. */
 import assert from 'node:assert/strict';
 import { createHash, pbkdf2Sync, scryptSync } from 'node:crypto';
 import { test } from 'node:test';

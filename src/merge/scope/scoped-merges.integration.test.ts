@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { test } from 'node:test';
 import type { Client } from 'pg';
-import { rounds, unlessAll } from '../../../test/extent.ts';
+import { rounds, slow } from '../../../test/extent.ts';
 import { changedPagesOf, ClusterCopies } from '../../../test/harness/cluster-copies.ts';
 import { contentsOf, corruptIndexesOf } from '../../../test/harness/schema-contents.ts';
 import type { VanillaPostgres } from '../../../test/harness/vanilla.ts';
@@ -212,7 +212,7 @@ test('of the tables that reference a changed one, a merge reads only those with 
   assert(hub! < 0.2, `the share of objects in scope is ${hub}`);
 });
 
-test('migrations merge the same with a limited scope as with the whole schema', { skip: unlessAll }, async () => {
+test('migrations merge the same with a limited scope as with the whole schema', slow(), async () => {
   await compareMerges(
     Object.values(TOOL_MIGRATIONS).map(({ base = '', theirs, ours = OURS }, at) => ({
       ...{ database: `tool${at}`, prefer: undefined, base: [TABLES, base], source: [[theirs]], target: [[ours]] },

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
-import { unlessAll } from '../../../test/extent.ts';
+import { slow } from '../../../test/extent.ts';
 import { changedPagesOf, ClusterCopies } from '../../../test/harness/cluster-copies.ts';
 import { testsVersion, VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import type { MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
@@ -207,7 +207,7 @@ for (const [version, postgres] of servers) {
   });
 }
 
-test('a merge with a limited scope applies or reports each catalog change', { skip: unlessAll }, async () => {
+test('a merge with a limited scope applies or reports each catalog change', slow(), async () => {
   await using clusters = new ClusterCopies();
   const cases = Object.entries<CatalogCase & { note?: string }>({ ...MERGED, ...REPORTED }).filter(
     ([, { since = 0 }]) => since <= 17,

@@ -6,7 +6,7 @@ import { randomInt } from 'node:crypto';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { type Client, Query } from 'pg';
-import { rounds, testsAll } from '../../../test/extent.ts';
+import { isSlowRun, rounds } from '../../../test/extent.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { bucketExpression } from '../buckets.ts';
 import { loadParser, parseStatements } from '../parse.ts';
@@ -69,7 +69,7 @@ function split(splitter: CopySplitter, data: Buffer, chunkBytes: () => number): 
   return SHARDS.map((_, shard) => Buffer.concat(outputs.map((output) => output[shard]!)));
 }
 
-for (const version of testsAll ? [15, 16, 17, 18, 19] : [17]) {
+for (const version of isSlowRun ? [15, 16, 17, 18, 19] : [17]) {
   test(`a COPY split across shards loads the same rows as Postgres ${version} (seed ${SEED})`, async (t) => {
     await using postgres = new VanillaPostgres(version);
     await postgres.initdb();

@@ -1,7 +1,7 @@
 /** Tests that roles and privileges are preserved in a schema-only copy and after an upgrade from Postgres 16. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 const FIXTURE = `
@@ -70,12 +70,12 @@ before(async () => {
 });
 after(() => platform?.destroy());
 
-for (const [name, options, skip] of [
-  ['schema-only', ['--schema-only'], false],
-  ['dump', ['--pg-version', '19'], false],
-  ['pg_upgrade', ['--pg-version', '17'], unlessAll],
+for (const [name, options, extent] of [
+  ['schema-only', ['--schema-only'], {}],
+  ['dump', ['--pg-version', '19'], {}],
+  ['pg_upgrade', ['--pg-version', '17'], slow()],
 ] as const) {
-  test(`a new branch made with the ${name} method keeps all grants, grantors and grant options`, { skip }, async () => {
+  test(`a new branch made with the ${name} method keeps all grants, grantors and grant options`, extent, async () => {
     await platform.cli(['branches', 'create', name, ...options]);
     assert.deepEqual(await effectsOn(name), expected);
   });

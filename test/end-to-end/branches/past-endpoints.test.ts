@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { parseLsn } from '../../../src/postgres/lsn.ts';
 import { assertCancelsOverTls } from '../../clients/tls-cancel.ts';
-import { testsAll } from '../../extent.ts';
+import { isSlowRun } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 describe("a connection string with an LSN or a time reads the branch's past state", () => {
@@ -137,7 +137,7 @@ describe("a connection string with an LSN or a time reads the branch's past stat
     const running = () => platform.postmasters().length;
     await waitUntil(() => running() === 0, 'all computes are idle');
     // Allow a long wait, because the hidden branches of point-in-time connections are deleted only after a minute.
-    if (!testsAll) return;
+    if (!isSlowRun) return;
     const held = async () => (await platform.cli(['storage'])).stdout;
     await waitUntil(
       async () => !/br-\S+ |temporary copy/.test(await held()),

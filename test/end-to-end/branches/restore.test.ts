@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { testsAll } from '../../extent.ts';
+import { isSlowRun } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 interface Branch {
@@ -143,7 +143,7 @@ describe('an in-place restore rewinds a branch, and keeps the old state in a bac
     const { id } = (await branches())[0]!;
     await platform.psql('CREATE TABLE kept (n int)', main);
     let counted = 0;
-    for (const delayMs of testsAll ? [0, 10, 40, 80, 130, 200] : [10, 80, 200]) {
+    for (const delayMs of isSlowRun ? [0, 10, 40, 80, 130, 200] : [10, 80, 200]) {
       const time = await moment(main);
       await platform.psql(`INSERT INTO kept VALUES (${delayMs})`, main);
       const body = { source_branch_id: id, source_timestamp: time, preserve_under_name: `before-${delayMs}` };

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import type { ShardList } from '../../../src/api/v2/shards.ts';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { OWNER, passwordOf, RestrictedProject, withLogin } from './restricted-project.ts';
 
@@ -17,11 +17,11 @@ void describe('upgraded and sharded children of a restricted branch have their o
   });
   after(() => platform?.destroy());
 
-  for (const [method, skip] of [
-    ['pg_upgrade', false],
-    ['dump', unlessAll],
+  for (const [method, extent] of [
+    ['pg_upgrade', {}],
+    ['dump', slow()],
   ] as const) {
-    test(`a child that is upgraded with ${method} has its own credentials`, { skip }, async () => {
+    test(`a child that is upgraded with ${method} has its own credentials`, extent, async () => {
       const shop = await RestrictedProject.create(platform, { pg_version: 17 });
       await shop.restrict();
       await shop.assertSeparate((await shop.branch({ pg_version: 18, upgrade_method: method })).url);

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
-import { testsAll } from '../../extent.ts';
+import { isSlowRun } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 /** A marker in every row of the source branch. It must not appear in a schema-only branch's files. */
@@ -139,7 +139,7 @@ test('a schema-only branch at a past LSN has the schema of that point', async ()
 
 test('a schema copy interrupted by a crash is completed at the next start', async () => {
   const expected = await schemaOf('main', 'stratadb');
-  for (const delayMs of testsAll ? [0, 300, 800, 1500] : [0, 800]) {
+  for (const delayMs of isSlowRun ? [0, 300, 800, 1500] : [0, 800]) {
     const name = `killed-${delayMs}`;
     const creating = platform.cli(['branches', 'create', '--name', name, '--schema-only']).catch(() => {});
     const isBegun = async () =>

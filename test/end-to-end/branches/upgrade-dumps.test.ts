@@ -11,7 +11,7 @@ import { after, before, describe, test } from 'node:test';
 import type { BranchCreated, BranchUpgraded } from '../../../src/api/v2/branches.ts';
 import type { ProjectCreated } from '../../../src/api/v2/projects.ts';
 import { CACHE_FILE } from '../../../src/compute/pgdata/cache.ts';
-import { testsAll, unlessAll } from '../../extent.ts';
+import { isSlowRun, slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { amcheck, type VanillaPostgres } from '../../harness/vanilla.ts';
 import { CATALOG_REWRITES, CONTENTS, FURTHER_WRITES, INDEX_QUERIES, UNCOMMITTED } from './upgrade-contents.ts';
@@ -51,7 +51,7 @@ type Created = ProjectCreated | BranchCreated;
 
 let platform: TestPlatform;
 before(async () => {
-  if (!testsAll) return;
+  if (!isSlowRun) return;
   platform = await TestPlatform.start({ args: ['--pg-version', '17'], env: { STRATA_TEST_NO_BASES: NO_BASES } });
 });
 after(() => platform?.destroy());
@@ -95,7 +95,7 @@ async function stateOf(connect: Connect, major: number): Promise<string[]> {
 }
 
 for (const [from, targets] of TARGETS) {
-  describe(`major upgrades from Postgres ${from} preserve a branch's contents`, { skip: unlessAll }, () => {
+  describe(`major upgrades from Postgres ${from} preserve a branch's contents`, slow(), () => {
     let project: ProjectCreated;
     let oldStock: VanillaPostgres;
 
@@ -158,7 +158,7 @@ for (const [from, targets] of TARGETS) {
   });
 }
 
-test("a major upgrade warns of indexes that the new version's amcheck rejects", { skip: unlessAll }, async () => {
+test("a major upgrade warns of indexes that the new version's amcheck rejects", slow(), async () => {
   const project = await post<ProjectCreated>('/projects', { project: { pg_version: 15 } });
   const { owner, admin } = sessionsOf(project);
   await runAll(owner, [

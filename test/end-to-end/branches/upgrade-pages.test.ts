@@ -25,7 +25,7 @@ import {
   RM_SPGIST,
 } from '../../../src/postgres/rmgr.ts';
 import type { PgVersion } from '../../../src/postgres/version.ts';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { differenceOf, type Image, imagesOf, nameOf, readRecords } from '../../redo/page-images.ts';
 import { assertIntact, type Connect, runAll } from './upgrade-oracles.ts';
@@ -72,7 +72,7 @@ async function restartWithout(platform: TestPlatform, ...directories: readonly s
 }
 
 function describePages(from: PgVersion, to: PgVersion): void {
-  describe(`the pageserver replays WAL of Postgres ${from} and ${to} on one page`, { skip: unlessAll }, () => {
+  describe(`the pageserver replays WAL of Postgres ${from} and ${to} on one page`, slow(), () => {
     let platform: TestPlatform;
     let token: string;
     let endpointId: string;

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 const FIXTURE = `
@@ -55,11 +55,11 @@ before(async () => {
 });
 after(() => platform?.destroy());
 
-for (const [name, version, skip] of [
-  ['pg_upgrade', '16', false],
-  ['dump', '19', unlessAll],
+for (const [name, version, extent] of [
+  ['pg_upgrade', '16', {}],
+  ['dump', '19', slow()],
 ] as const) {
-  test(`after a major upgrade by ${name}, project owners can still manage roles`, { skip }, async () => {
+  test(`after a major upgrade by ${name}, project owners can still manage roles`, extent, async () => {
     const { stdout } = await platform.cli(['branches', 'create', name, '--pg-version', version]);
     assert.match(stdout, /its members \(deployer in stratadb_owner, deputy in second\)/);
     assert.deepEqual(await effectsOn(name), expected);

@@ -10,7 +10,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Branch, BranchCreated, BranchUpgraded, UpgradeMethod } from '../../../src/api/v2/branches.ts';
 import type { Project, ProjectCreated } from '../../../src/api/v2/projects.ts';
 import { PG_VERSIONS } from '../../../src/postgres/version.ts';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const MAJOR = `SELECT current_setting('server_version_num')::int / 10000`;
@@ -112,8 +112,8 @@ async function whileWriting<T>({ uri, sql }: TestProject, work: () => Promise<T>
   return { result, sessionCount };
 }
 
-function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: string | false): void {
-  describe(`an upgrade from Postgres ${from} to ${to} by ${method} loses no data`, { skip }, () => {
+function describeUpgrade(from: number, to: number, method: UpgradeMethod, options: object): void {
+  describe(`an upgrade from Postgres ${from} to ${to} by ${method} loses no data`, options, () => {
     const flag = method === 'dump' && to <= 18 ? ' --upgrade-method dump' : '';
     let project: TestProject;
     let contents: string;
@@ -232,9 +232,9 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, skip: 
   });
 }
 
-describeUpgrade(15, 17, 'pg_upgrade', false);
-describeUpgrade(17, 18, 'pg_upgrade', unlessAll);
-describeUpgrade(15, PG_VERSIONS.at(-1)!, 'dump', unlessAll);
+describeUpgrade(15, 17, 'pg_upgrade', {});
+describeUpgrade(17, 18, 'pg_upgrade', slow());
+describeUpgrade(15, PG_VERSIONS.at(-1)!, 'dump', slow());
 
 test('a major upgrade lists incompatible objects and fails, while the compute keeps running', async () => {
   const { sql, call, main, branch, versions } = await createProject(16);
@@ -273,7 +273,7 @@ test('a major upgrade lists incompatible objects and fails, while the compute ke
 });
 
 for (const method of ['pg_upgrade', 'dump']) {
-  test(`an upgrade by ${method} warns about replication slots and subscriptions`, { skip: unlessAll }, async () => {
+  test(`an upgrade by ${method} warns about replication slots and subscriptions`, slow(), async () => {
     const publisher = await createProject(17, { enable_logical_replication: true });
     const { sql, cli } = await createProject(17, { enable_logical_replication: true });
     await publisher.sql('CREATE TABLE feed AS SELECT 1 AS id; CREATE PUBLICATION feed FOR TABLE feed');
@@ -296,7 +296,7 @@ for (const method of ['pg_upgrade', 'dump']) {
     await sql('DROP SUBSCRIPTION feed');
   });
 
-  test(`branching, diffs, dumps and resets work after an upgrade by ${method}`, { skip: unlessAll }, async () => {
+  test(`branching, diffs, dumps and resets work after an upgrade by ${method}`, slow(), async () => {
     const { sql, cli, call, main, branch, versions } = await createProject(17);
     await sql('CREATE TABLE notes (id int PRIMARY KEY); INSERT INTO notes VALUES (1)');
     const lsn = await sql('SELECT pg_current_wal_insert_lsn()');
@@ -337,7 +337,7 @@ for (const method of ['pg_upgrade', 'dump']) {
     assert.equal((await call<{ project: Project }>('GET', '')).project.pg_version, 17);
   });
 
-  test(`a crash in a ${method} upgrade leaves the branch upgraded or unchanged`, { skip: unlessAll }, async () => {
+  test(`a crash in a ${method} upgrade leaves the branch upgraded or unchanged`, slow(), async () => {
     const { sql, call, main, versions, cli } = await createProject(17);
     await sql(FIXTURE);
     const contents = await sql(CONTENTS);

@@ -2,7 +2,7 @@
  * Simulates a teammate's computer, which has only Node, npm and git, and spaces in its paths. Commands run in its own
  * shell, so the tests write them with double quotes, which sh and cmd.exe both understand.
  *
- * By default it has this machine's Node and npm. `npm run test:client` sets STRATA_TEST_CLIENT_NODE to other builds of
+ * By default it has this machine's Node and npm. `test/client-systems` sets STRATA_TEST_CLIENT_NODE to other builds of
  * Node, where a `node.exe` runs under Wine, and gives the computer its own network namespace.
  */
 import assert from 'node:assert/strict';

@@ -5,15 +5,15 @@ import { connect } from 'node:tls';
 import type { AuditLogEntry } from '../../../src/api/v2/accounts.ts';
 import type { Project } from '../../../src/api/v2/projects.ts';
 import { noMinio } from '../../clients/programs.ts';
-import { testsAll } from '../../extent.ts';
+import { slowIf } from '../../extent.ts';
 import { REAL_HEARTBEATS, TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { FLOOD_SIZE, floodWithRejections } from '../../clients/request-flood.ts';
 
-const skip = noMinio || (!testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"');
+const options = slowIf(!hasNamespaces, noMinio);
 
-test('audit entries and usage survive a flood of rejected requests and a failover', { skip }, async (context) => {
+test('audit entries and usage survive a flood of rejected requests and a failover', options, async (context) => {
   const cluster = await TestCluster.start();
   context.after(() => cluster.destroy());
   cluster.addStandby();

@@ -9,21 +9,20 @@ import { type Backup, OBJECT_PART_BYTES } from '../../../src/api/v2/backups.ts';
 import { PlatformClient } from '../../../src/cli/client/platform.ts';
 import { pullBackup } from '../../../src/cluster/backups/backup-pull.ts';
 import { noMinio } from '../../clients/programs.ts';
-import { testsAll } from '../../extent.ts';
+import { slowIf } from '../../extent.ts';
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { assertWhole, type Counts, LEDGER, LEDGER_INIT, LedgerWriters } from '../shards/ledger.ts';
 
-const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 const needsHttp = hasNamespaces && 'this process does not trust the certificate of the API';
 /** Enough data that an object is transferred in several parts, even when compressed. */
 const FILL = `CREATE TABLE filling AS
   SELECT string_agg(sha512(int4send(i)), '') FROM generate_series(1, 160000) AS i GROUP BY i / 25`;
 const NOTES = `SELECT string_agg(note, ',' ORDER BY note) FROM notes`;
 
-void describe('a cluster can be backed up, and loaded from a backup', { skip: noMinio || isShort }, () => {
+void describe('a cluster can be backed up, and loaded from a backup', slowIf(!hasNamespaces, noMinio), () => {
   let directory: string;
   let cluster: TestCluster;
   let main: string;

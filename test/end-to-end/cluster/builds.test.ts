@@ -6,11 +6,11 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { findPackage } from '../../../src/compute/process/installation-packages.ts';
 import { noMinio } from '../../clients/programs.ts';
-import { testsAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { waitUntil } from '../../harness/platform.ts';
 
-const skip = (!testsAll && 'only with STRATA_TEST_ALL') || noMinio;
+const options = slow(noMinio);
 
 interface Created {
   readonly project: { readonly pg_build: string };
@@ -18,7 +18,7 @@ interface Created {
   readonly connection_uris: readonly { readonly connection_uri: string }[];
 }
 
-test('an endpoint starts only on an agent that has its build', { skip }, async (context) => {
+test('an endpoint starts only on an agent that has its build', options, async (context) => {
   const root = mkdtempSync(join(tmpdir(), 'strata-builds-'));
   context.after(() => rmSync(root, { recursive: true, force: true }));
   chmodSync(root, 0o755);

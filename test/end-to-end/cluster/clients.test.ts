@@ -17,14 +17,13 @@ import { DEFAULT_PORTS } from '../../../src/api/cluster-options.ts';
 import { openClientAuthority } from '../../../src/orchestration/host/client-authority.ts';
 import { encodeCancelRequest } from '../../../src/postgres/wire.ts';
 import { CONDA_BIN_DIR, noCondaPostgres, noMinio } from '../../clients/programs.ts';
-import { testsAll } from '../../extent.ts';
+import { slowIf } from '../../extent.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 import { waitUntil } from '../../harness/platform.ts';
 
 const DOMAIN = 'db.example';
 const port = DEFAULT_PORTS.proxy;
-const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 
 interface CreatedProject {
   readonly project: { readonly id: string };
@@ -32,7 +31,7 @@ interface CreatedProject {
   readonly connection_uris: readonly { readonly connection_uri: string }[];
 }
 
-void describe('clients connect through any cluster proxy', { skip: isShort || noMinio || noCondaPostgres }, () => {
+void describe('clients connect through any cluster proxy', slowIf(!hasNamespaces, noMinio || noCondaPostgres), () => {
   let cluster: TestCluster;
   let created: CreatedProject;
   let url: URL;

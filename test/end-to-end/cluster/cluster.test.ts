@@ -13,7 +13,7 @@ import type { EndpointResponse } from '../../../src/api/v2/endpoints.ts';
 import type { SafekeeperList } from '../../../src/api/v2/safekeepers.ts';
 import { readCacheUse, readLending } from '../../../src/compute/pgdata/page-map.ts';
 import { noMinio } from '../../clients/programs.ts';
-import { testsAll } from '../../extent.ts';
+import { isSlowRun, slowIf } from '../../extent.ts';
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
 import { REAL_HEARTBEATS, TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
@@ -21,7 +21,7 @@ import { waitUntil } from '../../harness/platform.ts';
 
 const START_TIME = 'SELECT pg_postmaster_start_time()::text';
 const PATIENCE_MS = 240_000;
-const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
+const isShort = !isSlowRun && !hasNamespaces;
 const noNamespaces = !hasNamespaces && 'only in "npm run test:hosts"';
 
 void describe('a cluster on several hosts serves branches and survives failures', { skip: noMinio }, () => {
@@ -163,7 +163,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
     await assert.rejects(cluster.cli(['safekeepers', 'add']), /three member safekeepers: to add a spare/);
   });
 
-  test("branch_diff_rows returns a branch's changed rows in a cluster", { skip: isShort }, async () => {
+  test("branch_diff_rows returns a branch's changed rows in a cluster", slowIf(!hasNamespaces), async () => {
     const dev = await cluster.connectionString('dev');
     assert.equal(
       await cluster.sql(dev, `SELECT after::text FROM neon_local_pg.branch_diff_rows('dev', 'public.items')`),
@@ -183,11 +183,11 @@ void describe('a cluster on several hosts serves branches and survives failures'
     assert.deepEqual(new Set(agents), new Set(['agent-1', 'agent-2']));
   });
 
-  test('local and remote agents pass the agent contract tests', { skip: isShort }, async (context) => {
+  test('local and remote agents pass the agent contract tests', slowIf(!hasNamespaces), async (context) => {
     await (await import('./agent-contract.ts')).testAgentContract(context, cluster);
   });
 
-  test('schema-only branches and branch resets work in a cluster', { skip: isShort }, async () => {
+  test('schema-only branches and branch resets work in a cluster', slowIf(!hasNamespaces), async () => {
     await cluster.api('POST', `${project}/branches`, {
       branch: { name: 'empty', init_source: 'schema-only' },
       endpoints: [{ type: 'read_write' }],
@@ -197,31 +197,35 @@ void describe('a cluster on several hosts serves branches and survives failures'
     assert.equal(await cluster.sql(await cluster.connectionString('dev'), 'SELECT max(id) FROM items'), '3');
   });
 
-  test('a merge works across two agents after one of them has been restarted cleanly', { skip: isShort }, async () => {
-    const name = await primaryAgent();
-    await underLoad(async () => assert.equal(await cluster.stop(name), 0));
-    await cluster.start(name);
-    await until('the agent is back', async () => (await stateOf(name)) === 'up');
-    await cluster.cli(['branches', 'create', 'target']);
-    const target = await cluster.connectionString('target');
-    await cluster.sql(target, 'SELECT 1');
-    const dev = await cluster.connectionString('dev');
-    await cluster.sql(dev, `INSERT INTO items VALUES (0, 'zero')`);
-    // `target` has started beside its parent, which has left the restarted agent. `dev` has returned to that agent.
-    assert.notEqual(await cluster.agentOf(idOf(target)), name);
-    assert.equal(await cluster.agentOf(idOf(dev)), name);
-    await cluster.cli(['branches', 'merge', 'dev', '--into', 'target']);
-    assert.equal(await cluster.sql(target, 'SELECT "$" FROM items WHERE id = 0'), 'zero');
-    // Bring `dev` up to date by merging `target` into it. The fast-forward below is possible only if `dev` has all of
-    // `target`'s changes.
-    await cluster.cli(['branches', 'merge', 'target', '--into', 'dev']);
-    await cluster.sql(await cluster.connectionString('dev'), 'DELETE FROM items WHERE id = 0');
-    await cluster.cli(['branches', 'merge', 'dev', '--into', 'target', '--fast-forward']);
-    assert.equal(await cluster.sql(target, 'SELECT count(*) FROM items WHERE id = 0'), '0');
-    assert.match((await cluster.cli(['logs'])).stdout, /moving a compute/);
-  });
+  test(
+    'a merge works across two agents after one of them has been restarted cleanly',
+    slowIf(!hasNamespaces),
+    async () => {
+      const name = await primaryAgent();
+      await underLoad(async () => assert.equal(await cluster.stop(name), 0));
+      await cluster.start(name);
+      await until('the agent is back', async () => (await stateOf(name)) === 'up');
+      await cluster.cli(['branches', 'create', 'target']);
+      const target = await cluster.connectionString('target');
+      await cluster.sql(target, 'SELECT 1');
+      const dev = await cluster.connectionString('dev');
+      await cluster.sql(dev, `INSERT INTO items VALUES (0, 'zero')`);
+      // `target` has started beside its parent, which has left the restarted agent. `dev` has returned to that agent.
+      assert.notEqual(await cluster.agentOf(idOf(target)), name);
+      assert.equal(await cluster.agentOf(idOf(dev)), name);
+      await cluster.cli(['branches', 'merge', 'dev', '--into', 'target']);
+      assert.equal(await cluster.sql(target, 'SELECT "$" FROM items WHERE id = 0'), 'zero');
+      // Bring `dev` up to date by merging `target` into it. The fast-forward below is possible only if `dev` has all of
+      // `target`'s changes.
+      await cluster.cli(['branches', 'merge', 'target', '--into', 'dev']);
+      await cluster.sql(await cluster.connectionString('dev'), 'DELETE FROM items WHERE id = 0');
+      await cluster.cli(['branches', 'merge', 'dev', '--into', 'target', '--fast-forward']);
+      assert.equal(await cluster.sql(target, 'SELECT count(*) FROM items WHERE id = 0'), '0');
+      assert.match((await cluster.cli(['logs'])).stdout, /moving a compute/);
+    },
+  );
 
-  test('a misconfigured node is rejected with the cause', { skip: isShort }, async () => {
+  test('a misconfigured node is rejected with the cause', slowIf(!hasNamespaces), async () => {
     const fails = async (host: string, args: readonly string[], env: NodeJS.ProcessEnv, message: RegExp) => {
       const started = cluster.spawn(host, args, env);
       assert.equal(await started.exited, 1, started.output);
@@ -246,7 +250,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
       await cluster.start('pageserver-1');
     }));
 
-  test('a pageserver whose disk is lost is replaced', { skip: isShort }, async () => {
+  test('a pageserver whose disk is lost is replaced', slowIf(!hasNamespaces), async () => {
     await underLoad(async () => {
       await cluster.kill('pageserver-1');
       rmSync(cluster.hosts.get('pageserver-1').realDataDir, { recursive: true });
@@ -312,7 +316,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
       (name) => cluster.signal(name, 'SIGCONT'),
     ));
 
-  test('an endpoint wakes on another agent when its agent is killed', { skip: isShort }, () =>
+  test('an endpoint wakes on another agent when its agent is killed', slowIf(!hasNamespaces), () =>
     loseAgent(
       (name) => cluster.kill(name),
       (name) => cluster.start(name),
@@ -326,27 +330,31 @@ void describe('a cluster on several hosts serves branches and survives failures'
     ),
   );
 
-  test("a replica drops its primary's locks when the primary's agent is killed", { skip: isShort }, async (context) => {
-    await cluster.cli(['endpoints', 'suspend', idOf(replica)]);
-    const locker = await cluster.connect(main);
-    // After a failure, the lock would block the following tests.
-    context.after(() => locker.end());
-    await locker.query('BEGIN; LOCK TABLE items');
-    // This commit also sends the lock's WAL record to the replica.
-    await cluster.sql(main, 'UPDATE register SET value = value');
-    const locks = `SELECT count(*) FROM pg_locks WHERE mode = 'AccessExclusiveLock'`;
-    const name = await primaryAgent();
-    // Placement avoids an agent that has just failed, even if the replica then runs beside its primary.
-    await until('the replica wakes on another agent', async () => {
-      await shows(replica, locks, '1');
-      if ((await cluster.agentOf(idOf(replica))) !== name) return true;
+  test(
+    "a replica drops its primary's locks when the primary's agent is killed",
+    slowIf(!hasNamespaces),
+    async (context) => {
       await cluster.cli(['endpoints', 'suspend', idOf(replica)]);
-      return false;
-    });
-    await cluster.kill(name);
-    await shows(replica, locks, '0');
-    await cluster.start(name);
-  });
+      const locker = await cluster.connect(main);
+      // After a failure, the lock would block the following tests.
+      context.after(() => locker.end());
+      await locker.query('BEGIN; LOCK TABLE items');
+      // This commit also sends the lock's WAL record to the replica.
+      await cluster.sql(main, 'UPDATE register SET value = value');
+      const locks = `SELECT count(*) FROM pg_locks WHERE mode = 'AccessExclusiveLock'`;
+      const name = await primaryAgent();
+      // Placement avoids an agent that has just failed, even if the replica then runs beside its primary.
+      await until('the replica wakes on another agent', async () => {
+        await shows(replica, locks, '1');
+        if ((await cluster.agentOf(idOf(replica))) !== name) return true;
+        await cluster.cli(['endpoints', 'suspend', idOf(replica)]);
+        return false;
+      });
+      await cluster.kill(name);
+      await shows(replica, locks, '0');
+      await cluster.start(name);
+    },
+  );
 
   for (const name of ['control', 'safekeeper-1', 'pageserver-1']) {
     test(`computes keep running while the cluster node ${name} is unreachable`, { skip: noNamespaces }, () =>
@@ -398,7 +406,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
     assert.equal(await stateOf('safekeeper-3'), undefined);
   });
 
-  test('a replaced safekeeper does not count toward a quorum if it comes back', { skip: isShort }, () =>
+  test('a replaced safekeeper does not count toward a quorum if it comes back', slowIf(!hasNamespaces), () =>
     underLoad(async () => {
       await startWithLostDisk('safekeeper-3');
       await cluster.processes.get('safekeeper-3')!.printed(/no longer knows this safekeeper/);
@@ -414,7 +422,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
     }),
   );
 
-  test('safekeepers are not replaced automatically if two lose their disks', { skip: isShort }, () =>
+  test('safekeepers are not replaced automatically if two lose their disks', slowIf(!hasNamespaces), () =>
     underLoad(async () => {
       const hosts = ['safekeeper-1', 'safekeeper-2'];
       const { version } = await safekeepers();
@@ -432,7 +440,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
     }),
   );
 
-  test('a safekeeper replacement is finished after the control plane is killed', { skip: isShort }, () =>
+  test('a safekeeper replacement is finished after the control plane is killed', slowIf(!hasNamespaces), () =>
     underLoad(async () => {
       await assert.rejects(cluster.cli(['safekeepers', 'replace', '1']), /no spare can replace safekeeper 1/);
       await cluster.start('safekeeper-7');
@@ -445,18 +453,22 @@ void describe('a cluster on several hosts serves branches and survives failures'
     }),
   );
 
-  test('an unresponsive safekeeper is replaced by a spare that then serves all WAL', { skip: isShort }, async () => {
-    await cluster.start('safekeeper-8');
-    await underLoad(async () => {
-      if (hasNamespaces) cluster.hosts.get('safekeeper-2').setCut(true);
-      else cluster.signal('safekeeper-2', 'SIGSTOP');
-      await membersAre('4,7,8');
-      await cluster.kill('safekeeper-2');
-    });
-    await cluster.sql(main, `INSERT INTO items VALUES (5, 'five')`);
-    await shows(replica, 'SELECT max(id) FROM items', '5');
-    await cluster.cli(['branches', 'create', 'replaced']);
-    const client = await cluster.connect(await cluster.connectionString('replaced'));
-    await history.check(client, history.snapshot(), 'on a new branch').finally(() => client.end());
-  });
+  test(
+    'an unresponsive safekeeper is replaced by a spare that then serves all WAL',
+    slowIf(!hasNamespaces),
+    async () => {
+      await cluster.start('safekeeper-8');
+      await underLoad(async () => {
+        if (hasNamespaces) cluster.hosts.get('safekeeper-2').setCut(true);
+        else cluster.signal('safekeeper-2', 'SIGSTOP');
+        await membersAre('4,7,8');
+        await cluster.kill('safekeeper-2');
+      });
+      await cluster.sql(main, `INSERT INTO items VALUES (5, 'five')`);
+      await shows(replica, 'SELECT max(id) FROM items', '5');
+      await cluster.cli(['branches', 'create', 'replaced']);
+      const client = await cluster.connect(await cluster.connectionString('replaced'));
+      await history.check(client, history.snapshot(), 'on a new branch').finally(() => client.end());
+    },
+  );
 });

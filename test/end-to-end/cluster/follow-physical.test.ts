@@ -2,15 +2,15 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { noMinio } from '../../clients/programs.ts';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { REAL_HEARTBEATS, TestCluster } from '../../harness/cluster.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { PhysicalFollow } from '../follow/physical-follow.ts';
 
-const skip = noMinio || unlessAll;
+const options = slow(noMinio);
 const INSERT = 'INSERT INTO events SELECT generate_series(1, 1000)';
 
-test('following survives the loss of the leader, a safekeeper and the pageserver', { skip }, async () => {
+test('following survives the loss of the leader, a safekeeper and the pageserver', options, async () => {
   const cluster = await TestCluster.start();
   try {
     await using source = await FollowedSource.create();

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DEBIAN_BIN_DIR, noDebianCron, noMinio } from '../../clients/programs.ts';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { waitUntil } from '../../harness/platform.ts';
 
@@ -12,9 +12,9 @@ interface Created {
   readonly connection_uris: readonly [{ readonly connection_uri: string }];
 }
 
-const skip = unlessAll || noMinio || noDebianCron;
+const options = slow(noMinio || noDebianCron);
 
-test('a due job wakes its endpoint after a restart of the control plane', { skip }, async (context) => {
+test('a due job wakes its endpoint after a restart of the control plane', options, async (context) => {
   process.env['STRATA_PG_BIN_DIR'] = DEBIAN_BIN_DIR;
   const cluster = await TestCluster.start({ agents: 1 });
   context.after(() => cluster.destroy());

@@ -9,13 +9,12 @@ import type { EndpointResponse } from '../../../src/api/v2/endpoints.ts';
 import type { ProjectCreated } from '../../../src/api/v2/projects.ts';
 import type { SafekeeperList } from '../../../src/api/v2/safekeepers.ts';
 import { noMinio } from '../../clients/programs.ts';
-import { testsAll } from '../../extent.ts';
+import { slowIf } from '../../extent.ts';
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
 import { REAL_HEARTBEATS, TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 import { NO_BORROWING, waitUntil } from '../../harness/platform.ts';
 
-const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 const noNamespaces = !hasNamespaces && 'only in "npm run test:hosts"';
 const ROWS = 20_000;
 
@@ -132,7 +131,7 @@ void describe('projects move between pageservers without losing data', { skip: n
       await cluster.start(name);
     }));
 
-  test('projects stay on their pageservers when the control plane restarts', { skip: isShort }, async () => {
+  test('projects stay on their pageservers when the control plane restarts', slowIf(!hasNamespaces), async () => {
     const generation = () => cluster.sql(cluster.metadataUrl, 'SELECT generation FROM attachments');
     const before = await generation();
     await underLoad(async (readsOn) => {
@@ -143,18 +142,23 @@ void describe('projects move between pageservers without losing data', { skip: n
     assert.equal(await generation(), before);
   });
 
-  const losses: [string, string | false, (name: string) => unknown, (name: string) => unknown][] = [
-    ['is killed', isShort, (name) => cluster.kill(name), (name) => cluster.start(name)],
-    ['hangs', isShort, (name) => cluster.signal(name, 'SIGSTOP'), (name) => cluster.signal(name, 'SIGCONT')],
+  const losses: [string, object, (name: string) => unknown, (name: string) => unknown][] = [
+    ['is killed', slowIf(!hasNamespaces), (name) => cluster.kill(name), (name) => cluster.start(name)],
+    [
+      'hangs',
+      slowIf(!hasNamespaces),
+      (name) => cluster.signal(name, 'SIGSTOP'),
+      (name) => cluster.signal(name, 'SIGCONT'),
+    ],
     [
       'is cut off',
-      noNamespaces,
+      { skip: noNamespaces },
       (name) => cluster.hosts.get(name).setCut(true),
       (name) => cluster.hosts.get(name).setCut(false),
     ],
   ];
-  for (const [what, skip, lose, restore] of losses) {
-    test(`if a pageserver ${what}, its project moves, and its stale files are later deleted`, { skip }, (context) =>
+  for (const [what, options, lose, restore] of losses) {
+    test(`if a pageserver ${what}, its project moves, and its stale files are later deleted`, options, (context) =>
       underLoad(async (readsOn) => {
         await allUp();
         const name = await ownerOf();
@@ -169,18 +173,21 @@ void describe('projects move between pageservers without losing data', { skip: n
     );
   }
 
-  test('writes continue after the metadata database loses its pageserver generation numbers', { skip: isShort }, () =>
-    underLoad(async () => {
-      await cluster.kill('control');
-      await cluster.sql(
-        cluster.metadataUrl,
-        `DELETE FROM attachments; DELETE FROM settings WHERE name = 'pageserver-generation'`,
-      );
-      await cluster.start('control', REAL_HEARTBEATS);
-    }),
+  test(
+    'writes continue after the metadata database loses its pageserver generation numbers',
+    slowIf(!hasNamespaces),
+    () =>
+      underLoad(async () => {
+        await cluster.kill('control');
+        await cluster.sql(
+          cluster.metadataUrl,
+          `DELETE FROM attachments; DELETE FROM settings WHERE name = 'pageserver-generation'`,
+        );
+        await cluster.start('control', REAL_HEARTBEATS);
+      }),
   );
 
-  test('projects are balanced across pageservers as these are added and removed', { skip: isShort }, async () => {
+  test('projects are balanced across pageservers as these are added and removed', slowIf(!hasNamespaces), async () => {
     const counts = async () => (await cluster.nodes()).flatMap((node) => node.project_ids?.length ?? []).join();
     for (const name of ['b', 'c', 'd']) await createProject(name);
     assert.equal(await counts(), '2,2');
@@ -193,7 +200,7 @@ void describe('projects move between pageservers without losing data', { skip: n
     assert.equal(await counts(), '2,2');
   });
 
-  test('a project on a new safekeeper group works while the old group is down', { skip: isShort }, async () => {
+  test('a project on a new safekeeper group works while the old group is down', slowIf(!hasNamespaces), async () => {
     await assert.rejects(cluster.cli(['safekeepers', 'add', '--count', '3']), /needs three spares on different hosts/);
     for (const id of [4, 5, 6, 7]) await cluster.start(`safekeeper-${id}`);
     await allUp();

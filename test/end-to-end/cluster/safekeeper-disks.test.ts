@@ -7,14 +7,12 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { SafekeeperList } from '../../../src/api/v2/safekeepers.ts';
 import { WITNESS_DIRECTORY } from '../../../src/safekeeper/disk-epoch.ts';
 import { noMinio } from '../../clients/programs.ts';
-import { testsAll } from '../../extent.ts';
+import { slowIf } from '../../extent.ts';
 import { History, prepare } from '../../harness/checked-writers.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { startBothReaders, stopwatch, whileChecked } from './sick-cluster.ts';
-
-const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 
 /** Removes the record of a safekeeper's disk epoch from /dev/shm, as a reboot does. */
 function forgetInMemory(disk: string): void {
@@ -27,7 +25,7 @@ function forgetInMemory(disk: string): void {
   }
 }
 
-void describe('no commit or branch is lost with the disk of one safekeeper', { skip: isShort || noMinio }, () => {
+void describe('no commit or branch is lost with the disk of one safekeeper', slowIf(!hasNamespaces, noMinio), () => {
   let cluster: TestCluster;
   const history = new History();
   const writeAndCheck = (uri: string) => whileChecked(cluster, uri, history, async () => {});

@@ -5,12 +5,12 @@ import type { BranchCreated } from '../../../src/api/v2/branches.ts';
 import type { RowDifference } from '../../../src/api/v2/diffs.ts';
 import type { ShardList } from '../../../src/api/v2/shards.ts';
 import { noMinio } from '../../clients/programs.ts';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { Ledger, LEDGER_DECLARATION, LEDGER_SCHEMA, TENANTS } from '../shards/accounts.ts';
 import { mark } from '../shards/twin-projects.ts';
 
-void describe("a sharded branch works across a cluster's hosts and proxies", { skip: unlessAll || noMinio }, () => {
+void describe("a sharded branch works across a cluster's hosts and proxies", slow(noMinio), () => {
   let cluster: TestCluster;
   let path: string;
   let urls: string[];

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { after, afterEach, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { noMinio } from '../../clients/programs.ts';
-import { testsAll } from '../../extent.ts';
+import { slowIf } from '../../extent.ts';
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
 import { REAL_HEARTBEATS, TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
@@ -13,9 +13,8 @@ import { DelayingRelay } from '../../harness/hosts/delaying-relay.ts';
 import { startBothReaders, stopwatch, until } from './sick-cluster.ts';
 
 const START_TIME = 'SELECT pg_postmaster_start_time()::text';
-const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 
-void describe('a cluster keeps working with a slow metadata database', { skip: noMinio || isShort }, () => {
+void describe('a cluster keeps working with a slow metadata database', slowIf(!hasNamespaces, noMinio), () => {
   const relay = new DelayingRelay();
   const history = new History();
   let cluster: TestCluster;

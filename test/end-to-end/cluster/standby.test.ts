@@ -3,13 +3,13 @@ import assert from 'node:assert/strict';
 import { after, afterEach, before, describe, test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { noMinio } from '../../clients/programs.ts';
-import { testsAll } from '../../extent.ts';
+import { isSlowRun, slowIf } from '../../extent.ts';
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
 import { REAL_HEARTBEATS, TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 
 const START_TIME = 'SELECT pg_postmaster_start_time()::text';
-const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
+const isShort = !isSlowRun && !hasNamespaces;
 const noNamespaces = !hasNamespaces && 'only in "npm run test:hosts"';
 /** In CI, other test files compete for the CPUs, so a healthy node can be silent for seconds. */
 const HEARTBEATS = isShort ? { STRATA_TEST_MISSED_HEARTBEATS: '12' } : REAL_HEARTBEATS;
@@ -71,7 +71,7 @@ void describe('a standby control plane takes over when the leader fails', { skip
     return output;
   }
 
-  test('a standby does not take over when its metadata connections merely drop', { skip: isShort }, async () => {
+  test('a standby does not take over when its metadata connections merely drop', slowIf(!hasNamespaces), async () => {
     await cluster.sql(
       cluster.metadataUrl,
       `SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name LIKE 'strata%'`,
@@ -89,11 +89,11 @@ void describe('a standby control plane takes over when the leader fails', { skip
     await assert.rejects(cluster.api('GET', '/projects', undefined, revoked), /401/);
   });
 
-  test('a standby control plane takes over when the leader stops', { skip: isShort }, async (context) => {
+  test('a standby control plane takes over when the leader stops', slowIf(!hasNamespaces), async (context) => {
     await failOver(context, async (name) => assert.equal(await cluster.stop(name), 0));
   });
 
-  test('a standby replaces a hung leader, which exits when it resumes', { skip: isShort }, async (context) => {
+  test('a standby replaces a hung leader, which exits when it resumes', slowIf(!hasNamespaces), async (context) => {
     const output = await failOver(
       context,
       (name) => cluster.signal(name, 'SIGSTOP'),

@@ -5,10 +5,10 @@ import { once } from 'node:events';
 import { text } from 'node:stream/consumers';
 import { test } from 'node:test';
 import { noMinio } from '../../clients/programs.ts';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 
-const skip = noMinio || unlessAll || (hasNamespaces && 'the browser reaches the cluster only on loopback addresses');
+const options = slow(noMinio || (hasNamespaces && 'the browser reaches the cluster only on loopback addresses'));
 
 const FILES = [
   ...['platform/rights', 'platform/team', 'platform/console-sso', 'merge/requests-approval'],
@@ -17,7 +17,7 @@ const FILES = [
 ];
 
 for (const name of FILES) {
-  test(`the tests of ${name}.test.ts also pass in a cluster`, { skip }, async () => {
+  test(`the tests of ${name}.test.ts also pass in a cluster`, options, async () => {
     const { NODE_TEST_CONTEXT: _, ...environment } = process.env;
     const tests = spawn(process.execPath, ['--test', `test/end-to-end/${name}.test.ts`], {
       env: { ...environment, STRATA_TEST_ON_CLUSTER: '1' },

@@ -15,14 +15,13 @@ import type { Upload } from '../../../src/api/v2/tools.ts';
 import { listAll } from '../../../src/object-store/object-store.ts';
 import { openObjectStore } from '../../../src/object-store/open-object-store.ts';
 import { noMinio } from '../../clients/programs.ts';
-import { testsAll } from '../../extent.ts';
+import { slowIf } from '../../extent.ts';
 import type { CommandResult } from '../../harness/cli.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 
-const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 const COUNT = 'SELECT count(*) FROM items';
 
 interface Scrubbed {
@@ -30,7 +29,7 @@ interface Scrubbed {
   readonly branches: readonly { readonly compared: number }[];
 }
 
-void describe('the administration and data tools work on a cluster', { skip: noMinio || isShort }, () => {
+void describe('the administration and data tools work on a cluster', slowIf(!hasNamespaces, noMinio), () => {
   let cluster: TestCluster;
   let shop: ProjectCreated;
   let main: string;

@@ -20,7 +20,7 @@ import { dirname, join, relative } from 'node:path';
 import { test } from 'node:test';
 import { LINK_VERSIONS } from '../../../src/cluster/link/protocol.ts';
 import { noMinio } from '../../clients/programs.ts';
-import { unlessAll } from '../../extent.ts';
+import { slowIf } from '../../extent.ts';
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
@@ -52,7 +52,7 @@ function buildNextRelease(directory: string): NodeJS.ProcessEnv {
 
 test(
   'a rolling cluster upgrade can be rolled back until the upgrade is finalized',
-  { skip: noMinio || (!hasNamespaces && unlessAll) },
+  slowIf(!hasNamespaces, noMinio),
   async (context) => {
     const directory = mkdtempSync(join(tmpdir(), 'strata-next-'));
     const next = buildNextRelease(directory);

@@ -3,13 +3,13 @@ import { test } from 'node:test';
 import type { Session } from '../../../src/api/access/sign-in.ts';
 import type { Invitation, SeenPassword } from '../../../src/api/v2/team/users.ts';
 import { noMinio } from '../../clients/programs.ts';
-import { testsAll } from '../../extent.ts';
+import { slowIf } from '../../extent.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 
-const skip = noMinio || (!testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"');
+const options = slowIf(!hasNamespaces, noMinio);
 
-test('logins, invitations and the record of who saw a password survive a failover', { skip }, async (context) => {
+test('logins, invitations and the record of who saw a password survive a failover', options, async (context) => {
   const cluster = await TestCluster.start();
   context.after(() => cluster.destroy());
   cluster.addStandby();

@@ -3,17 +3,16 @@ import assert from 'node:assert/strict';
 import { after, afterEach, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { noMinio } from '../../clients/programs.ts';
-import { testsAll } from '../../extent.ts';
+import { slowIf } from '../../extent.ts';
 import { History, prepare } from '../../harness/checked-writers.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 import { stopwatch, until, whileChecked } from './sick-cluster.ts';
 import { TestClocks } from './test-clocks.ts';
 
-const isShort = !testsAll && !hasNamespaces && 'only with STRATA_TEST_ALL or in "npm run test:hosts"';
 const START_TIME = 'SELECT pg_postmaster_start_time()::text';
 
-void describe('a cluster detects and survives wrong clocks', { skip: noMinio || isShort }, () => {
+void describe('a cluster detects and survives wrong clocks', slowIf(!hasNamespaces, noMinio), () => {
   let cluster: TestCluster;
   let clocks: TestClocks;
   let main: string;

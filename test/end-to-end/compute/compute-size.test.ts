@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
 import { after, before, describe, test } from 'node:test';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { cgroupOf } from '../../harness/scarcity/cgroup.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
@@ -87,33 +87,29 @@ describe("a compute's CPU and memory are limited to its size, which can change",
     assert(!group.directories.some(existsSync));
   });
 
-  test(
-    'a compute grows under memory pressure, and shrinks without killing a process',
-    { skip: unlessAll },
-    async (context) => {
-      await platform.start();
-      await setSize('0.25'); // A larger size would give the compute buffers that raise the limits below.
-      const client = await platform.connect();
-      const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
-      const { size_refusal: refusal } = await setSize('0.5');
-      if (refusal !== undefined) return context.skip(refusal);
-      const group = cgroupOf(rows[0]!.pid);
-      // Allocate 1.2 GB of session-local memory.
-      await client.query(`SET temp_buffers = '1200MB'`);
-      await client.query('CREATE TEMPORARY TABLE large (body text) WITH (fillfactor = 10)');
-      await client.query(`INSERT INTO large SELECT repeat('x', 900) FROM generate_series(1, 150000)`);
-      assert(group.usedBytes() > 2 ** 30);
-      await setSize('0.25');
-      await setSize('0.25-0.5');
-      await client.query(`INSERT INTO large SELECT repeat('x', 900) FROM generate_series(1, 1000)`);
-      await waitUntil(() => group.limits().processors === 0.5, 'it has grown', 60_000);
-      const { size_reason: reason } = await platform.cliJson<Sized>(['endpoints', 'get', 'main']);
-      assert.match(reason!, /^its processes waited for memory/);
+  test('a compute grows under memory pressure, and shrinks without killing a process', slow(), async (context) => {
+    await platform.start();
+    await setSize('0.25'); // A larger size would give the compute buffers that raise the limits below.
+    const client = await platform.connect();
+    const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
+    const { size_refusal: refusal } = await setSize('0.5');
+    if (refusal !== undefined) return context.skip(refusal);
+    const group = cgroupOf(rows[0]!.pid);
+    // Allocate 1.2 GB of session-local memory.
+    await client.query(`SET temp_buffers = '1200MB'`);
+    await client.query('CREATE TEMPORARY TABLE large (body text) WITH (fillfactor = 10)');
+    await client.query(`INSERT INTO large SELECT repeat('x', 900) FROM generate_series(1, 150000)`);
+    assert(group.usedBytes() > 2 ** 30);
+    await setSize('0.25');
+    await setSize('0.25-0.5');
+    await client.query(`INSERT INTO large SELECT repeat('x', 900) FROM generate_series(1, 1000)`);
+    await waitUntil(() => group.limits().processors === 0.5, 'it has grown', 60_000);
+    const { size_reason: reason } = await platform.cliJson<Sized>(['endpoints', 'get', 'main']);
+    assert.match(reason!, /^its processes waited for memory/);
 
-      assert.equal((await setSize('0.25')).size_refusal, undefined);
-      await client.end();
-      await waitUntil(() => group.limits().bytes === group.held(2 ** 30), 'the memory limit has followed');
-      assert.deepEqual(group.limits(), { processors: 0.25, weight: 0.25, bytes: group.held(2 ** 30) });
-    },
-  );
+    assert.equal((await setSize('0.25')).size_refusal, undefined);
+    await client.end();
+    await waitUntil(() => group.limits().bytes === group.held(2 ** 30), 'the memory limit has followed');
+    assert.deepEqual(group.limits(), { processors: 0.25, weight: 0.25, bytes: group.held(2 ** 30) });
+  });
 });

@@ -7,10 +7,10 @@ import { after, before, suite, test } from 'node:test';
 import { Client } from 'pg';
 import type { ComputeResources } from '../../../src/api/v2/monitoring.ts';
 import { CACHE_FILE, readCacheMark } from '../../../src/compute/pgdata/cache.ts';
+import { isSlowRun } from '../../extent.ts';
 import { NO_BORROWING, TestPlatform, waitUntil, withoutVerification } from '../../harness/platform.ts';
 
 const MB = 1024 ** 2;
-const isLongRun = process.env['STRATA_TEST_ALL'] === '1';
 
 interface Branch {
   readonly id: string;
@@ -82,7 +82,7 @@ suite('a host that is short of memory or disk suspends computes and evicts cache
     await refused;
     await waitUntil(async () => !(await isWaiting()), 'the wake has left the queue');
     assert.match(JSON.stringify(await get(`${project}/operations`)), /cancelled while it was queued/);
-    if (isLongRun) {
+    if (isSlowRun) {
       await assert.rejects(platform.connect(b.uri), { code: '53200', message: /of the limit of 400 MB is reserved/ });
     }
 
@@ -134,7 +134,7 @@ suite('a host that is short of memory or disk suspends computes and evicts cache
     };
     await waitUntil(() => diskBytes() <= 256 * MB, 'the caches are within the budget', 120_000);
     await checkRows(a.uri);
-    if (isLongRun) {
+    if (isSlowRun) {
       const child = await createBranch('child', a.id);
       await checkRows(child.uri);
       await waitUntil(() => diskBytes() <= 256 * MB, 'the caches are within the budget', 120_000);

@@ -10,6 +10,7 @@ import { after, before, describe, test } from 'node:test';
 import { findBuild } from '../../../src/compute/packages/catalog.ts';
 import { packagesEnvironment } from '../../../src/compute/packages/server-environment.ts';
 import { DEFAULT_PG_VERSION } from '../../../src/compute/process/installation.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const MAJOR = Number(process.env['STRATA_TEST_PG_VERSION'] || DEFAULT_PG_VERSION);
@@ -196,9 +197,7 @@ describe('installed pgvector works on all branches', { skip: noBuild('vector') }
   });
 });
 
-const isSlow = process.env['STRATA_TEST_ALL'] !== '1' && 'PostGIS is large: set STRATA_TEST_ALL=1';
-
-describe('installed PostGIS works on branches', { skip: noBuild('postgis') || isSlow }, () => {
+describe('installed PostGIS works on branches', slow(noBuild('postgis')), () => {
   const search = 'SET enable_seqscan = off; SELECT count(*) FROM places WHERE at && ST_MakeEnvelope(0, 0, 9, 9, 4326)';
 
   test('one command installs PostGIS without changing the Postgres build or its ICU', async () => {

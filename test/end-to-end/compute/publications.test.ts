@@ -12,7 +12,7 @@ import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { noPgjdbc, PGJDBC } from '../../clients/programs.ts';
-import { testsAll } from '../../extent.ts';
+import { isSlowRun } from '../../extent.ts';
 import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 
@@ -26,7 +26,7 @@ const TABLES = 'CREATE TABLE feed (id int, body text); CREATE TABLE accounts (id
 
 for (const [name, args] of Object.entries({
   'one safekeeper': [],
-  ...(testsAll ? { 'three safekeepers': QUORUM } : {}),
+  ...(isSlowRun ? { 'three safekeepers': QUORUM } : {}),
 })) {
   describe(`a branch publishes its changes by logical replication, when it uses ${name}`, () => {
     let platform: TestPlatform;

@@ -7,7 +7,7 @@ import { cpSync, existsSync, mkdtempSync, readdirSync, rmSync, statSync } from '
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
-import { testsAll, unlessAll } from '../../extent.ts';
+import { isSlowRun, slow } from '../../extent.ts';
 import { MergedBranches } from '../merge/merged-branches.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { stagedByGit } from '../../clients/git.ts';
@@ -199,7 +199,7 @@ test('backups stay complete while branches come and go, or if the platform is ki
       await platform.psql(`UPDATE filling SET later = '${n}' WHERE id % 5 = 0`);
     }
   })();
-  for (let count = 0; count < (testsAll ? 4 : 2); count++) await makeBackup(platform, directory);
+  for (let count = 0; count < (isSlowRun ? 4 : 2); count++) await makeBackup(platform, directory);
   isOver = true;
   await churn;
 
@@ -226,7 +226,7 @@ test('backups stay complete while branches come and go, or if the platform is ki
   assert.equal(await newer.psql('SELECT count(*) FROM more'), String(ROWS));
 });
 
-test("if a backup's metadata records a merge, the backup also has the merged rows", { skip: unlessAll }, async () => {
+test("if a backup's metadata records a merge, the backup also has the merged rows", slow(), async () => {
   const directory = join(folder, 'merging');
   await platform.cli(['branches', 'create', 'merged']);
   await platform.psql('INSERT INTO accounts VALUES (-1, 0)', await uri(platform, 'merged'));

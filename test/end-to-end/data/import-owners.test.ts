@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { testsVersion, VanillaPostgres } from '../../harness/vanilla.ts';
 
@@ -133,7 +133,7 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       assert.equal(await rolledBack(`SELECT pg_has_role('limited', 'strata_owner', 'USAGE')`), 'f');
     });
 
-    test('imported owners and grants survive an upgrade', { skip: version === 19 || unlessAll }, async () => {
+    test('imported owners and grants survive an upgrade', slow(version === 19), async () => {
       const uri = await createBranch('next', '--pg-version', '18');
       await assertNothingIsLeft(uri);
       await assertOwnerRevokes(uri);

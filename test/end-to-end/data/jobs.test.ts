@@ -1,6 +1,6 @@
 /**
  * Pauses each kind of job at each of its steps. There, the job is cancelled. It is then started again, and the whole
- * platform is killed at the same step. Without STRATA_TEST_ALL, only a sample runs.
+ * platform is killed at the same step. In the default suite, only a sample runs.
  */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
@@ -14,7 +14,7 @@ import { after, before, test } from 'node:test';
 import { JOB_KINDS, type JobKind, type JobTraits } from '../../../src/api/jobs/job-kinds.ts';
 import { isRunning } from '../../../src/api/v2/client-helpers.ts';
 import type { Operation } from '../../../src/api/v2/operations.ts';
-import { unlessAll } from '../../extent.ts';
+import { slowIf } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { dumpOf, type Point, SCENARIOS, SCHEMA, Stage, type Trial } from './job-scenarios.ts';
 
@@ -42,8 +42,8 @@ for (const [kind, { steps = [], right }] of Object.entries(JOB_KINDS) as [JobKin
   for (const [index, point] of points.entries()) {
     // A restore closes its operation in the transaction of its switch.
     if (kind === 'restore' && point === 'end') continue;
-    const skip = !SAMPLE.includes(`${kind}:${point}`) && unlessAll;
-    test(`${kind} survives a cancellation and a crash at "${point}"`, { skip }, async () => {
+    const options = slowIf(!SAMPLE.includes(`${kind}:${point}`));
+    test(`${kind} survives a cancellation and a crash at "${point}"`, options, async () => {
       await using stage = await createStage(`${kind}-${point}`);
       const trial = await scenario.prepare(stage);
       await settled();
@@ -102,7 +102,7 @@ test('a restore that was cancelled just before a crash is not resumed', async ()
 });
 
 for (const kind of ['merge', 'merge_script', 'upgrade'] as const) {
-  test(`cancelling interrupts a statement of ${kind}`, { skip: kind !== 'merge' && unlessAll }, async () => {
+  test(`cancelling interrupts a statement of ${kind}`, slowIf(kind !== 'merge'), async () => {
     await using stage = await createStage(`${kind}-busy`);
     const slowFrom = `CREATE OR REPLACE FUNCTION slow() RETURNS bool LANGUAGE sql AS $$ SELECT pg_sleep(CASE WHEN
       EXISTS (SELECT FROM pg_locks WHERE objid = 4711) OR version() ~ 'SQL 18' THEN 600 ELSE 0 END) IS NOT NULL $$`;
@@ -135,8 +135,8 @@ for (const [kind, first, step] of [
   ['shard_split', 'shard_split', 'drain'],
   ['mask_refresh', 'mask_refresh', 'copy'],
 ] as const) {
-  const skip = kind !== 'merge_script' && unlessAll;
-  test(`${kind} can be seen and cancelled while it waits for another job`, { skip }, async () => {
+  const options = slowIf(kind !== 'merge_script');
+  test(`${kind} can be seen and cancelled while it waits for another job`, options, async () => {
     await using stage = await createStage(`${kind}-queued`);
     await using other = await createStage(`${kind}-ahead`);
     const trial = await SCENARIOS[kind].prepare(stage);

@@ -11,7 +11,7 @@ import { Dice } from '../../../src/merge/testing/random-schemas.test-data.ts';
 import { formatLsn, parseLsn } from '../../../src/postgres/lsn.ts';
 import { fillTables, runLoad } from '../../clients/pgbench.ts';
 import { CONDA_BIN_DIR, noCondaPostgres } from '../../clients/programs.ts';
-import { rounds, unlessAll } from '../../extent.ts';
+import { rounds, slow } from '../../extent.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { contentsOf as definitionsOf } from '../../harness/schema-contents.ts';
@@ -164,7 +164,7 @@ for (const { version, methods, skip, ...build } of SOURCES) {
   });
 }
 
-test('physical following copies a table with several segment files', { skip: unlessAll }, async () => {
+test('physical following copies a table with several segment files', slow(), async () => {
   await using source = await FollowedSource.create();
   const insert = (from: number) =>
     `INSERT INTO wide SELECT n, repeat('x', 900) FROM generate_series(${from}, ${from + 24_999}) AS n`;

@@ -11,7 +11,7 @@ import { findPlatform } from '../../../src/cli/client/platform.ts';
 import { failureReport } from '../../../src/library/fixtures.ts';
 import { type Lease, leaseForTest, startStrata, type Strata, withLease } from '../../../src/library/strata.ts';
 import { runDirectoryOf } from '../../../src/orchestration/host/platform-directory.ts';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { executable, runCommand } from '../../harness/cli.ts';
 import { isAlive, kill, waitUntil } from '../../harness/platform.ts';
 import { column } from './sql.ts';
@@ -114,7 +114,7 @@ test('a setup function loads a fixture file with COPY', async (t) => {
   assert.deepEqual(await withLease(template, ({ url }) => column(url, 'TABLE loaded')), [7]);
 });
 
-test('building a test template fails if its setup function leaves a connection open', { skip: unlessAll }, async () => {
+test('building a test template fails if its setup function leaves a connection open', slow(), async () => {
   const uncommitted = async (url: string): Promise<void> => {
     const client = new Client(url).on('error', () => {});
     await client.connect();
@@ -252,7 +252,7 @@ test('a test database can be released while unused, or with open connections and
   assert.deepEqual(await column(next.url, 'DELETE FROM notes RETURNING body'), ['seed']);
 });
 
-test('new test databases wait for pending deletions, so computes do not pile up', { skip: unlessAll }, async () => {
+test('new test databases wait for pending deletions, so computes do not pile up', slow(), async () => {
   const seeded = await strata.template({ setup });
   const work = async (): Promise<void> => {
     for (let round = 0; round < 20; round++) {
@@ -312,7 +312,7 @@ test('a platform crash keeps test templates, and deletes the databases leased to
   await runCommand(['scrub', '--data-dir', dataDir], process.env);
 });
 
-test('one platform serves several Postgres versions', { skip: unlessAll }, async () => {
+test('one platform serves several Postgres versions', slow(), async () => {
   await using older = await startStrata({ dataDir, pgVersion: 15 });
   await using db = await (await older.template({ setup })).lease();
   assert.match(String(await column(db.url, 'DELETE FROM notes; SHOW server_version')), /^15\./);
@@ -330,7 +330,7 @@ test("the library's private platform exits after the last process using it is ki
   assert.deepEqual(readdirSync(join(dataDir, 'own-wal')), []);
 });
 
-test('a test platform stops if its directory is deleted, and a new one starts', { skip: unlessAll }, async (t) => {
+test('a test platform stops if its directory is deleted, and a new one starts', slow(), async (t) => {
   const options = { dataDir: join(root, 'deleted') };
   await startStrata(options);
   const runDir = runDirectoryOf(options.dataDir);

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import type { MergeList } from '../../../src/api/v2/merges.ts';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
 
@@ -170,7 +170,7 @@ test('a fast-forward fails if the target prepares a transaction while it runs', 
   assert.equal(await branches.run('main', 'SELECT max(m) FROM log'), '10');
 });
 
-test('a crash during a fast-forward leaves the target unchanged', { skip: unlessAll }, async () => {
+test('a crash during a fast-forward leaves the target unchanged', slow(), async () => {
   await branches.create('crashed');
   await branches.run('crashed', 'CREATE TABLE crashed ()');
   const interrupted = assert.rejects(branches.ask('crashed', { fast_forward: true }));

@@ -10,7 +10,7 @@ import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { Metadata, STATE_FILE_NAME } from '../../../src/control/metadata/metadata.ts';
 import { Dice } from '../../../src/merge/testing/random-schemas.test-data.ts';
-import { rounds, unlessAll } from '../../extent.ts';
+import { rounds, slow } from '../../extent.ts';
 import { FaultyDisk } from '../../pageserver/faulty-disk.ts';
 import { rawSql } from '../../raw-sql.ts';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
@@ -194,7 +194,7 @@ type Versions = readonly { readonly count: number; readonly value: string | null
 
 test(
   `random merges keep each row's newest value if the merge base is known (seeds from ${SEED})`,
-  { skip: unlessAll },
+  slow(),
   async (t) => {
     let [sure, unsure] = [0, 0];
     for (let seed = SEED; seed < SEED + rounds(0, 10); seed++) {

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { findCommits, walEnd } from '../../../src/merge/commit-point.ts';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { startThreeDatabases, until } from './three-databases.ts';
 
 const { platform, branches } = await startThreeDatabases();
@@ -62,24 +62,20 @@ test('a queued merge continues if its target is restored, but fails if its sourc
   assert.equal(await found('slow'), '1 2');
 });
 
-test(
-  "a merge's statement may run longer than the timeout for Strata's other statements",
-  { skip: unlessAll },
-  async () => {
-    await branches.run(
-      'main',
-      `CREATE UNLOGGED TABLE pauses (seconds int);
+test("a merge's statement may run longer than the timeout for Strata's other statements", slow(), async () => {
+  await branches.run(
+    'main',
+    `CREATE UNLOGGED TABLE pauses (seconds int);
      CREATE FUNCTION pause() RETURNS bool
        LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(seconds) FROM public.pauses; RETURN true; END';
      CREATE TABLE slowly (id int PRIMARY KEY CHECK (pause()))`,
-    );
-    await branches.create('long');
-    await branches.run('long', 'INSERT INTO slowly VALUES (1)');
-    await branches.run('main', 'INSERT INTO pauses VALUES (23)');
-    await branches.merge('long');
-    assert.equal(await branches.run('main', 'SELECT id FROM slowly'), '1');
-  },
-);
+  );
+  await branches.create('long');
+  await branches.run('long', 'INSERT INTO slowly VALUES (1)');
+  await branches.run('main', 'INSERT INTO pauses VALUES (23)');
+  await branches.merge('long');
+  assert.equal(await branches.run('main', 'SELECT id FROM slowly'), '1');
+});
 
 test("findCommits returns the transactions' commit LSNs only if none of them is missing", async () => {
   const [endpoint] = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);

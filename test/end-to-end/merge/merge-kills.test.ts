@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
 import { test } from 'node:test';
 import type { Client } from 'pg';
-import { testsAll } from '../../extent.ts';
+import { isSlowRun } from '../../extent.ts';
 import { count, DATABASES, startThreeDatabases, until } from './three-databases.ts';
 import { amcheck } from '../../harness/vanilla.ts';
 
@@ -102,8 +102,8 @@ test('a merge killed at any step is atomic, leaves nothing behind, and can be un
     client.query('ALTER DATABASE billing SET commit_delay = 100000; ALTER DATABASE billing SET commit_siblings = 0'),
   );
   await branches.create('killed');
-  // Without STRATA_TEST_ALL, save time by killing the platform only at the steps around the merge's decision to commit.
-  for (const { when, reached, isMerged, stallsAt } of testsAll ? KILLS : KILLS.slice(2, 5)) {
+  // In the default suite, save time by killing the platform only at the steps around the merge's decision to commit.
+  for (const { when, reached, isMerged, stallsAt } of isSlowRun ? KILLS : KILLS.slice(2, 5)) {
     for (const database of DATABASES) {
       await branches.run(
         'killed',

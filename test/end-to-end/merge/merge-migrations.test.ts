@@ -1,6 +1,6 @@
 /**
  * Random migrations are merged exactly, or rejected. Each test reports how many rounds were rejected, and why. One
- * database holds many rounds, each in a schema that is named after its seed. To repeat one round, set STRATA_TEST_ALL,
+ * database holds many rounds, each in a schema that is named after its seed. To repeat one round, set STRATA_TEST_SLOW,
  * STRATA_TEST_RUNS=1 and STRATA_TEST_SEED.
  */
 import assert from 'node:assert/strict';
@@ -16,7 +16,7 @@ import {
   TOOL_MIGRATIONS,
   type ToolMigration,
 } from '../../../src/merge/testing/tool-migrations.test-data.ts';
-import { rounds, testsAll, unlessAll } from '../../extent.ts';
+import { isSlowRun, rounds, slow } from '../../extent.ts';
 import { discardingSchemas, type StoredValues, storedValuesOf } from './discarded-values.ts';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
 import { TestPlatform } from '../../harness/platform.ts';
@@ -174,7 +174,7 @@ async function inBatches(
 }
 
 test('merging the migrations of real tools needs no superuser and reads only changed pages', async () => {
-  const migrations = testsAll ? TOOL_MIGRATIONS : CONVERSIONS;
+  const migrations = isSlowRun ? TOOL_MIGRATIONS : CONVERSIONS;
   const runAll = async (branch: string, sqlOf: (migration: ToolMigration, schema: string) => string): Promise<void> => {
     const client = await platform.connect(await branches.uri(branch));
     const all = Object.values(migrations).map((each, at) => `SET search_path = s${at}; ${sqlOf(each, `s${at}`)}`);
@@ -193,56 +193,48 @@ test('merging the migrations of real tools needs no superuser and reads only cha
     assert.equal(differenceOf(actual.get(`s${at}`), expected.get(`s${at}`)), undefined, name);
 });
 
-test(
-  `two branches are equal after merging migrations both ways (seeds from ${SEED})`,
-  { skip: unlessAll },
-  async (t) => {
-    const tally = await inBatches('rounds', async (batch, target) => {
-      const source = `${target}-source`;
-      await branches.create(source, target);
-      for (const round of [0, 1]) {
-        await batch.run(source, ({ rounds: all }) => all[round]!);
-        await batch.merge(source, target);
-        await batch.assertHas(target, await read(source), `merge ${round + 1}`);
-      }
-      const was = await read(source);
-      await batch.run(target, ({ rounds: all }) => all[2]!);
-      await batch.merge(target, source);
-      await batch.assertHas(source, await read(target), 'the other way');
-      await batch.merge(target, source, { undo: true });
-      await batch.assertHas(source, was, 'undone');
-      for (const each of [source, target]) await branches.delete(each);
-    });
-    tally.report((line) => t.diagnostic(line));
-  },
-);
+test(`two branches are equal after merging migrations both ways (seeds from ${SEED})`, slow(), async (t) => {
+  const tally = await inBatches('rounds', async (batch, target) => {
+    const source = `${target}-source`;
+    await branches.create(source, target);
+    for (const round of [0, 1]) {
+      await batch.run(source, ({ rounds: all }) => all[round]!);
+      await batch.merge(source, target);
+      await batch.assertHas(target, await read(source), `merge ${round + 1}`);
+    }
+    const was = await read(source);
+    await batch.run(target, ({ rounds: all }) => all[2]!);
+    await batch.merge(target, source);
+    await batch.assertHas(source, await read(target), 'the other way');
+    await batch.merge(target, source, { undo: true });
+    await batch.assertHas(source, was, 'undone');
+    for (const each of [source, target]) await branches.delete(each);
+  });
+  tally.report((line) => t.diagnostic(line));
+});
 
-test(
-  `merging row writes with a migration equals running both in order (seeds from ${SEED})`,
-  { skip: unlessAll },
-  async (t) => {
-    const tally = await inBatches('beside', async (batch, first, index) => {
-      const [rows, schema, both] = ['rows', 'schema', 'both'].map((name) => `${first}-${name}`) as [
-        string,
-        string,
-        string,
-      ];
-      for (const each of [rows, schema, both]) await branches.create(each, first);
-      for (const each of [rows, both]) await batch.run(each, ({ rowsOnly }) => rowsOnly);
-      const alone = await batch.run(schema, ({ schemaOnly }) => schemaOnly);
-      const afterRows = await batch.run(both, ({ name }) => alone.get(name)!.done);
-      const discarding = discardingSchemas(await readValues(first), await readValues(rows), await readValues(both));
-      const incompatible = [...afterRows].filter(([, { errors }]) => errors.length > 0);
-      for (const [name, { errors }] of incompatible) batch.fail('incompatible', name, errors[0]!);
-      await batch.drop(
-        incompatible.map(([name]) => name),
-        [rows, schema],
-      );
-      const [source, into] = index % 2 === 0 ? [schema, rows] : [rows, schema];
-      await batch.merge(source, into, {}, { side: source === schema ? 'theirs' : 'ours', discarding });
-      await batch.assertHas(into, await read(both), `${source} into ${into}`);
-      for (const each of [rows, schema, both, first]) await branches.delete(each);
-    });
-    tally.report((line) => t.diagnostic(line));
-  },
-);
+test(`merging row writes with a migration equals running both in order (seeds from ${SEED})`, slow(), async (t) => {
+  const tally = await inBatches('beside', async (batch, first, index) => {
+    const [rows, schema, both] = ['rows', 'schema', 'both'].map((name) => `${first}-${name}`) as [
+      string,
+      string,
+      string,
+    ];
+    for (const each of [rows, schema, both]) await branches.create(each, first);
+    for (const each of [rows, both]) await batch.run(each, ({ rowsOnly }) => rowsOnly);
+    const alone = await batch.run(schema, ({ schemaOnly }) => schemaOnly);
+    const afterRows = await batch.run(both, ({ name }) => alone.get(name)!.done);
+    const discarding = discardingSchemas(await readValues(first), await readValues(rows), await readValues(both));
+    const incompatible = [...afterRows].filter(([, { errors }]) => errors.length > 0);
+    for (const [name, { errors }] of incompatible) batch.fail('incompatible', name, errors[0]!);
+    await batch.drop(
+      incompatible.map(([name]) => name),
+      [rows, schema],
+    );
+    const [source, into] = index % 2 === 0 ? [schema, rows] : [rows, schema];
+    await batch.merge(source, into, {}, { side: source === schema ? 'theirs' : 'ours', discarding });
+    await batch.assertHas(into, await read(both), `${source} into ${into}`);
+    for (const each of [rows, schema, both, first]) await branches.delete(each);
+  });
+  tally.report((line) => t.diagnostic(line));
+});

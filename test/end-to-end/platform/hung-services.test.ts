@@ -1,12 +1,12 @@
 /** Tests that a platform on one machine reports and restarts storage services that hang. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { isAlive, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const PATIENCE_MS = 180_000;
 
-test('a hung pageserver and safekeeper show in /health, and are restarted', { skip: unlessAll }, async (context) => {
+test('a hung pageserver and safekeeper show in /health, and are restarted', slow(), async (context) => {
   const platform = await TestPlatform.start();
   context.after(() => platform.destroy());
   const health = async (query = ''): Promise<string> => {

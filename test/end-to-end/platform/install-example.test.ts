@@ -4,7 +4,7 @@ import { cpSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, test } from 'node:test';
 import { runDirectoryOf } from '../../../src/orchestration/host/platform-directory.ts';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { newMachine, run } from './new-machine.ts';
 
 const { folder: directory, clone, env, pack } = await newMachine();
@@ -14,19 +14,19 @@ const PNPM = 'pnpm@12';
 const registry = (await run('npm', ['config', 'get', 'registry'], { env })).stdout.trim();
 
 const MANAGERS = [
-  { name: 'npm', command: ['npm'], install: ['install', '--no-audit'], skip: false },
+  { name: 'npm', command: ['npm'], install: ['install', '--no-audit'], options: {} },
   // pnpm keeps packages in its own store, links only declared dependencies, and runs no install scripts.
   {
     name: 'pnpm',
     command: ['npx', '--yes', PNPM],
     install: ['add', '--ignore-scripts', '--registry', registry],
-    skip: unlessAll,
+    options: slow(),
   },
 ] as const;
 
 describe('the example project runs with only Node, npm, git and a C compiler', () => {
-  for (const { name, command, install, skip } of MANAGERS) {
-    test(`with ${name}, the example type-checks, runs, and prints the rows of failed tests`, { skip }, async (t) => {
+  for (const { name, command, install, options } of MANAGERS) {
+    test(`with ${name}, the example type-checks, runs, and prints the rows of failed tests`, options, async (t) => {
       const cwd = join(directory, name);
       const dataDir = join(cwd, 'node_modules/.cache/strata-tests');
       const [program, ...before] = command;

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, test } from 'node:test';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { newMachine, run } from './new-machine.ts';
 
 const { folder: directory, clone, env, use } = await newMachine();
@@ -15,7 +15,7 @@ describe('Strata installs from git with only Node, npm, git and a C compiler', (
     await use(clone, ['npm', 'start', '--'], ['bin/strata']);
   });
 
-  test('npm installs Strata from a git URL', { skip: unlessAll }, async () => {
+  test('npm installs Strata from a git URL', slow(), async () => {
     const git = async (...args: string[]): Promise<unknown> => run('git', args, { cwd: clone, env });
     await git('init', '--quiet');
     await git('add', '--all');

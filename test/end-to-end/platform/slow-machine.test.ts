@@ -22,16 +22,16 @@ import { promisify } from 'node:util';
 import { freePort } from '../../../src/base/net/free-port.ts';
 import { groupsIn } from '../../../src/compute/cgroups/cgroups-v1.ts';
 import { runDirectoryOf } from '../../../src/orchestration/host/platform-directory.ts';
-import { unlessAll } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { executable } from '../../harness/cli.ts';
 import { REPOSITORY, shellBlocks } from '../../harness/shell-blocks.ts';
 import { waitUntil } from '../../harness/platform.ts';
 
 const own = groupsIn(readFileSync('/proc/self/cgroup', 'utf8'), readFileSync('/proc/self/mountinfo', 'utf8'));
-const skip = unlessAll || ((own === undefined || process.getuid!() !== 0) && 'it needs root and cgroup v1');
+const options = slow((own === undefined || process.getuid!() !== 0) && 'it needs root and cgroup v1');
 const START_TIMEOUT_MS = 20 * 60_000;
 
-describe('a platform limited to 0.1 CPU starts, works and stops', { skip, timeout: 3 * START_TIMEOUT_MS }, () => {
+describe('a platform limited to 0.1 CPU starts, works and stops', { ...options, timeout: 3 * START_TIMEOUT_MS }, () => {
   let directory: string;
   let group: string;
   let platform: ChildProcess;

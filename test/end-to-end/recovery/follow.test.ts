@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { FOLLOW_METHODS } from '../../../src/api/follow/follower.ts';
 import type { Follow } from '../../../src/api/v2/follow/follows.ts';
+import { isSlowRun } from '../../extent.ts';
 import { runCommand } from '../../harness/cli.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
@@ -63,7 +64,7 @@ test('the source keeps no WAL for an outage of the store', async (t) => {
   });
   await confirmed(await insert());
   // An interrupted follow must also resume, which takes half a minute.
-  if (process.env['STRATA_TEST_ALL'] === undefined) return;
+  if (!isSlowRun) return;
   await source.postgres.stop();
   await source.start();
   await confirmed(await insert());

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { after, before, test } from 'node:test';
-import { unlessAll } from '../../extent.ts';
+import { slowIf } from '../../extent.ts';
 import { type TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { SCENARIOS, SCHEMA, Stage } from '../data/job-scenarios.ts';
 import { LostMachines } from './lost-machines.ts';
@@ -27,8 +27,8 @@ before(async () => {
 after(() => machines[Symbol.asyncDispose]());
 
 for (const kind of ['merge', 'merge_script'] as const) {
-  const skip = kind !== 'merge' && unlessAll;
-  test(`a ${kind} keeps its record if no metadata is stored after its commit`, { skip }, async () => {
+  const options = slowIf(kind !== 'merge');
+  test(`a ${kind} keeps its record if no metadata is stored after its commit`, options, async () => {
     await platform.cli(['branches', 'create', kind]);
     const trial = await SCENARIOS[kind].prepare(stage(kind));
     writeFileSync(machines.pauseFile, `${kind}:commit`);

@@ -9,7 +9,7 @@ import { openFileSource } from '../../../src/pg-tools/restore/file-source.ts';
 import { restore } from '../../../src/pg-tools/restore/restore.ts';
 import { readScript } from '../../../src/pg-tools/restore/sql-script.ts';
 import { DECISION_LOCK } from '../../../src/sharding/database/global-transactions.ts';
-import { testsAll, unlessAll } from '../../extent.ts';
+import { isSlowRun, slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 import { assertWhole, assertWritable, type Counts, LEDGER, LEDGER_INIT, LedgerWriters } from './ledger.ts';
@@ -95,10 +95,10 @@ test('a backup waits for a pending commit decision, and has no partial cross-sha
   const waiting = `SELECT FROM pg_locks WHERE (classid, objid) = (${DECISION_LOCK}) AND mode = 'ExclusiveLock'`;
   const isWaiting = async () => (await admin.query(waiting)).rowCount !== 0;
   await checkBackup(promised, () => waitUntil(isWaiting, 'the backup waits', 60_000).finally(() => admin.end()));
-  for (let round = 0; round < (testsAll ? 2 : 0); round++) await checkBackup(await writers.progress());
+  for (let round = 0; round < (isSlowRun ? 2 : 0); round++) await checkBackup(await writers.progress());
 });
 
-test('a backup during a split or its undo has a consistent shard layout', { skip: unlessAll }, async () => {
+test('a backup during a split or its undo has a consistent shard layout', slow(), async () => {
   await checkBackup(await writers.progress(), () => platform.cli(['shards', 'split', '--timeout', '60']));
   // Stop the writers, because a write to a reference table would make undoing the split fail.
   await writers.stop();

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { after, afterEach, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
-import { testsAll, unlessAll } from '../../extent.ts';
+import { isSlowRun, slow, slowIf } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { TENANTS } from './accounts.ts';
 import { ShardedAccounts } from './sharded-accounts.ts';
@@ -35,7 +35,7 @@ async function setBalances(client: Client, balance: number): Promise<void> {
 }
 
 test('IDs that are drawn on two, three and four shards are unique and below 2^53', async () => {
-  const perStatement = testsAll ? 140_000 : 20;
+  const perStatement = isSlowRun ? 140_000 : 20;
   await shop.change('s1/split');
   await shop.sql('CREATE TABLE events (tenant_id bigint NOT NULL, id bigserial)');
   const client = await shop.connect();
@@ -61,7 +61,7 @@ test('IDs that are drawn on two, three and four shards are unique and below 2^53
   await client.end();
 });
 
-test('shards awaiting cleanup suspend and wake with an idle client connected', { skip: unlessAll }, async () => {
+test('shards awaiting cleanup suspend and wake with an idle client connected', slow(), async () => {
   await shop.change('s1/split');
   const client = await shop.connect();
   const shards = await shop.shards();
@@ -124,13 +124,13 @@ async function watchBalances(isDone: () => boolean): Promise<string[]> {
 }
 
 for (const [name, prepare] of Object.entries(RESTORES)) {
-  const skip = name !== 'a restore' && unlessAll;
-  test(`after ${name}, open sessions never use the replaced shards`, { skip }, async () => {
+  const options = slowIf(name !== 'a restore');
+  test(`after ${name}, open sessions never use the replaced shards`, options, async () => {
     const sums = (url: string) => shop.platform.psql('SET strata.scatter = on; SELECT sum(balance) FROM accounts', url);
     const [idle, open] = [await shop.connect(), await shop.connect()];
     await setBalances(idle, 1);
     const restore = await prepare();
-    if (testsAll) await shop.change('s1/split');
+    if (isSlowRun) await shop.change('s1/split');
     await setBalances(idle, 2);
     await open.query('BEGIN; UPDATE accounts SET balance = 100 WHERE tenant_id = 1');
     const knownNames = (await listBranches()).map((branch) => branch.name);

@@ -12,7 +12,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { bucketOf } from '../../../src/sharding/buckets.ts';
 import { noPgbench } from '../../clients/programs.ts';
-import { rounds, unlessAll } from '../../extent.ts';
+import { rounds, slow, slowIf } from '../../extent.ts';
 import { deposit, TENANTS } from './accounts.ts';
 import { ShardedAccounts } from './sharded-accounts.ts';
 
@@ -96,7 +96,7 @@ test('undoing a shard split fails on concurrent DDL or reference table deletes, 
   assert.equal(await shop.sql(joined), 'plus');
 });
 
-test("undoing a shard split is aborted if it blocks a client's DDL", { skip: unlessAll }, async () => {
+test("undoing a shard split is aborted if it blocks a client's DDL", slow(), async () => {
   const undo = `${await haveShards(2)}/undo`;
   const client = await shop.connect();
   let altered: Promise<unknown> | undefined;
@@ -195,8 +195,8 @@ for (const kind of ['split', 'undo'] as const) {
     for (const victim of ['source', 'target', 'proxy', 'platform']) {
       // Skip this case, because the target shard is not running yet at this step of a split.
       if (kind === 'split' && step === 'drainWrites' && victim === 'target') continue;
-      const skip = !ALWAYS_RUN.has(`${kind} ${step} ${victim}`) && unlessAll;
-      test(`no write is lost if the ${victim} is killed at step "${step}" of a shard ${kind}`, { skip }, async () => {
+      const options = slowIf(!ALWAYS_RUN.has(`${kind} ${step} ${victim}`));
+      test(`no write is lost if the ${victim} is killed at step "${step}" of a shard ${kind}`, options, async () => {
         const last = await haveShards(kind === 'split' ? 1 : 2);
         const shards = await shop.shards();
         const [homeId, sourceId] = [shards[0]!.endpoint_id!, shards.at(-1)!.endpoint_id!];

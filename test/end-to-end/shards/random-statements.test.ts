@@ -16,7 +16,7 @@ import {
   seededRandom,
   SHARDED,
 } from '../../../src/sharding/plan/random-statements.test-data.ts';
-import { rounds, unlessAll } from '../../extent.ts';
+import { rounds, slow } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { ThreeShards } from './paused-commit.ts';
 import { TwinDatabases } from './twin-databases.ts';
@@ -52,7 +52,7 @@ for (let first = 0; first < STATEMENTS; first += ROUND_STATEMENTS) {
     compare(t, count, [1, 2, 5]));
 }
 
-test(`the router treats 1,000 random statements alike on 1 and 64 shards (seed ${SEED})`, { skip: unlessAll }, (t) =>
+test(`the router treats 1,000 random statements alike on 1 and 64 shards (seed ${SEED})`, slow(), (t) =>
   compare(t, 1000, [1, 64]),
 );
 

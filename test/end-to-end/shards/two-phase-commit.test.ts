@@ -8,7 +8,7 @@ import type { Client } from 'pg';
 import { bucketOf } from '../../../src/sharding/buckets.ts';
 import { DECISION_LOCK } from '../../../src/sharding/database/global-transactions.ts';
 import { copyIn } from '../../clients/copy-in.ts';
-import { unlessAll } from '../../extent.ts';
+import { slow, slowIf } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { TENANTS } from './accounts.ts';
 import { ThreeShards } from './paused-commit.ts';
@@ -88,9 +88,9 @@ const ALWAYS_RUN = new Set([
 for (const [name, work] of Object.entries(WORKS)) {
   for (const victim of ['proxy', 'home shard', 'other shard', 'platform']) {
     for (const isDecided of [false, true]) {
-      const skip = !ALWAYS_RUN.has(`${name} ${victim} ${isDecided}`) && unlessAll;
+      const options = slowIf(!ALWAYS_RUN.has(`${name} ${victim} ${isDecided}`));
       const moment = `${isDecided ? 'after' : 'before'} the decision`;
-      test(`${name} is on all shards or none if the ${victim} is killed ${moment}`, { skip }, async (context) => {
+      test(`${name} is on all shards or none if the ${victim} is killed ${moment}`, options, async (context) => {
         round++;
         const client = await shop.connect();
         await client.query('BEGIN');
@@ -165,7 +165,7 @@ for (const [steps, count] of [
   ['prepareChange prepareChange', 0],
   ['commitChange', 1],
 ] as const) {
-  test(`a new Postgres role is on all shards or none after a crash at "${steps}"`, { skip: unlessAll }, async () => {
+  test(`a new Postgres role is on all shards or none after a crash at "${steps}"`, slow(), async () => {
     const role = { name: `role_${count}` };
     await shop.postWithPause(branchPath('roles'), { role }, steps, () => shop.platform.killEverything());
     await shop.platform.start();

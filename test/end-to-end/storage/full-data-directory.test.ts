@@ -8,7 +8,7 @@ import { after, before, describe, test } from 'node:test';
 import type { OperationList } from '../../../src/api/v2/operations.ts';
 import type { BranchStorage } from '../../../src/api/v2/storage.ts';
 import { SqliteDatabase } from '../../../src/control/metadata/sqlite-database.ts';
-import { testsAll } from '../../extent.ts';
+import { isSlowRun } from '../../extent.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const RESERVE_FILES = 128;
@@ -22,7 +22,7 @@ interface Branch {
 }
 
 describeFullDisk('one safekeeper', []);
-if (testsAll) describeFullDisk('three safekeepers', QUORUM);
+if (isSlowRun) describeFullDisk('three safekeepers', QUORUM);
 
 function describeFullDisk(title: string, args: readonly string[]): void {
   const skip = !canMount() && 'no file system can be mounted here';

@@ -1,7 +1,7 @@
 /** Checks that scrub reports no false positives on a running platform, also while clients write. */
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
-import { testsAll } from '../../extent.ts';
+import { isSlowRun } from '../../extent.ts';
 import { startScrubbedPlatform } from './scrubbed-platform.ts';
 
 const { platform, pageserver, timelineId, stored, scrub } = await startScrubbedPlatform();
@@ -27,7 +27,7 @@ describe('scrub reports no problem on a healthy platform', () => {
 
   test('scrub reports no false positive during writes and flushes', async () => {
     await platform.fillPgbench(1);
-    const scrubs = testsAll ? 3 : 1;
+    const scrubs = isSlowRun ? 3 : 1;
     const load = platform.pgbench({ clients: 2, seconds: 5 * scrubs });
     const flushes = (async () => {
       for (let i = 0; i < 4 * scrubs; i++) {

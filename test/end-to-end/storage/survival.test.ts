@@ -4,11 +4,11 @@ import { rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { testsAll } from '../../extent.ts';
+import { isSlowRun } from '../../extent.ts';
 import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-const SCALE = Number(process.env['STRATA_TEST_PGBENCH_SCALE'] ?? (testsAll ? 10 : 2));
-const SECONDS = Number(process.env['STRATA_TEST_PGBENCH_SECONDS'] ?? (testsAll ? 10 : 5));
+const SCALE = Number(process.env['STRATA_TEST_PGBENCH_SCALE'] ?? (isSlowRun ? 10 : 2));
+const SECONDS = Number(process.env['STRATA_TEST_PGBENCH_SECONDS'] ?? (isSlowRun ? 10 : 5));
 
 /**
  * Reads the sums of pgbench's invariant: every transaction adds the same delta to one account, one teller, one branch
@@ -99,7 +99,7 @@ describe('committed data survives crashes under pgbench load', () => {
   });
 
   test('a repeatedly killed Postgres restarts with a consistent heap and B-tree', async () => {
-    for (let round = 0; round < (testsAll ? 3 : 2); round++) {
+    for (let round = 0; round < (isSlowRun ? 3 : 2); round++) {
       const load = platform.pgbench({ clients: 4, seconds: 3 }).catch(() => undefined);
       await sleep(1500);
       const [postmaster] = platform.postmasters();

@@ -6,7 +6,7 @@ import type { Branch } from '../../../../src/api/v2/branches.ts';
 import { allows, branchParams } from '../../../../src/api/v2/client-helpers.ts';
 import { errorTable } from '../../../../src/base/errors.ts';
 import { noChromium } from '../../../clients/programs.ts';
-import { testsAll } from '../../../extent.ts';
+import { isSlowRun } from '../../../extent.ts';
 import { FollowedSource } from '../../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../../harness/platform.ts';
 import { Agent } from '../../agents/agent.ts';
@@ -26,7 +26,7 @@ const FILES = {
 const PERFORMED: readonly BranchOperation[] = [
   ...(['connect', 'write', 'change_catalog', 'reset_password', 'import_grants', 'create_child', 'snapshot'] as const),
   ...(['disjoint_sequences', 'use_lsn', 'list_pages', 'read_history', 'rehearse', 'script_target'] as const),
-  ...(testsAll ? (['compare', 'mask', 'merge_from', 'export'] as const) : []),
+  ...(isSlowRun ? (['compare', 'mask', 'merge_from', 'export'] as const) : []),
   'restore',
 ];
 
