@@ -56,6 +56,7 @@ if (import.meta.main) {
         wake: async () => ({ ...compute, settled: () => {} }),
         roleLogin: (_endpointId, user, database) => readRoleLogin(admin, user, database),
         shardState: () => Promise.reject(new Error('not sharded')),
+        personalLogin: () => Promise.resolve(undefined),
         computeOf: async () => compute,
         sendWal: async () => {},
       },

@@ -52,6 +52,10 @@ class SlowService implements WakeService {
     return Promise.resolve(isKnown ? { endpointId: 'ep-one', socketPath: '/s', tlsClients: 'local' } : undefined);
   }
 
+  personalLogin(): Promise<undefined> {
+    return Promise.resolve(undefined);
+  }
+
   shardState(): Promise<never> {
     return Promise.reject(new Error('not sharded'));
   }

@@ -6,6 +6,7 @@
  * - `keepAwake {id}` prevents the compute from counting as idle until `leave`.
  * - `leave {id}` reports that the client has connected, was rejected or has disconnected. It cancels a pending `admit`.
  * - `role {endpointId, user, database}` returns a `RoleLogin`.
+ * - `personalLogin PersonalRequest` returns a `PersonalLogin` or null.
  * - `shardState {endpointId, knownSchemaId}` returns a `ShardState`.
  * - `sendWal {endpointId}` returns nothing.
  *
@@ -16,7 +17,15 @@ import { allow, RpcClient, type RpcContext, type RpcMethod } from '../base/net/r
 import { StrataError } from '../base/errors.ts';
 import type { Token } from '../base/trust/credentials.ts';
 import type { ShardState } from './shards/layout.ts';
-import type { Admission, EndpointRequest, RoleLogin, RunningCompute, WakeService } from './wake.ts';
+import type {
+  Admission,
+  EndpointRequest,
+  PersonalLogin,
+  PersonalRequest,
+  RoleLogin,
+  RunningCompute,
+  WakeService,
+} from './wake.ts';
 
 /** How long a wake request tries to connect to the supervisor. The supervisor limits the time of the wake itself. */
 const CONNECT_TIMEOUT_MS = 600_000;
@@ -62,6 +71,11 @@ export class WakeClient implements WakeService {
     return result as RoleLogin;
   }
 
+  async personalLogin(request: PersonalRequest): Promise<PersonalLogin | undefined> {
+    const { result } = await this.#rpc.call('personalLogin', request, { timeoutMs: ROLE_TIMEOUT_MS });
+    return (result as PersonalLogin | null) ?? undefined;
+  }
+
   async shardState(endpointId: string, knownSchemaId: number | null): Promise<ShardState> {
     const { result } = await this.#rpc.call(
       'shardState',
@@ -93,7 +107,9 @@ interface Client {
 /** The supervisor's RPC handlers for `WakeService`. Calls wait until `service` has resolved. */
 export function wakeMethods(
   service: Promise<WakeService>,
-): Readonly<Record<'admit' | 'keepAwake' | 'leave' | 'role' | 'shardState' | 'computeOf' | 'sendWal', RpcMethod>> {
+): Readonly<
+  Record<'admit' | 'keepAwake' | 'leave' | 'role' | 'personalLogin' | 'shardState' | 'computeOf' | 'sendWal', RpcMethod>
+> {
   /**
    * The Postgres clients for which each proxy has requested a wake, keyed by the abort signal of that proxy's RPC
    * connection.
@@ -152,6 +168,9 @@ export function wakeMethods(
         result: await (await service).roleLogin(endpointId, user, database),
       }),
     ),
+    personalLogin: allow(PROXY, async (request: PersonalRequest) => ({
+      result: (await (await service).personalLogin(request)) ?? null,
+    })),
     shardState: allow(PROXY, async (asked: { endpointId: string; knownSchemaId: number | null }) => ({
       result: await (await service).shardState(asked.endpointId, asked.knownSchemaId),
     })),

@@ -43,6 +43,19 @@ export interface ClientRequest extends EndpointRequest {
   readonly database: string;
 }
 
+/** Asks for the personal login of `holder` (access/login-names.ts) to a role of an endpoint's branch. */
+export interface PersonalRequest extends Pick<ClientRequest, 'endpointId' | 'serverAddress' | 'user'> {
+  readonly holder: string;
+}
+
+export interface PersonalLogin {
+  /** The SCRAM verifier of the personal password. */
+  readonly verifier: string;
+  /** The SCRAM keys of the role's own password, masked with those of the personal password, in base64. */
+  readonly maskedClientKey: string;
+  readonly maskedServerKey: string;
+}
+
 /** True for a loopback address that is dedicated to one endpoint: 127.16.0.0 and above. */
 export function isEndpointAddress(address: string): boolean {
   const [first, second] = address.split('.').map(Number);
@@ -141,6 +154,8 @@ export interface WakeService {
   wake(request: EndpointRequest, signal: AbortSignal): Promise<Admission>;
   /** Reads a role's login data from a running compute. Throws `unavailable` if the compute is not running. */
   roleLogin(endpointId: string, user: string, database: string): Promise<RoleLogin>;
+  /** Returns undefined if the holder has no such login now. Throws `not-found` and `bad-request` as `wake` does. */
+  personalLogin(request: PersonalRequest): Promise<PersonalLogin | undefined>;
   /** Reads the shard layout and schema from a running compute of a sharded branch (shards/service.ts). */
   shardState(endpointId: string, knownSchemaId: number | null): Promise<ShardState>;
   /**

@@ -8,11 +8,14 @@
 import { join } from 'node:path';
 import type { Agent } from '../api/agent.ts';
 import { API_KEY_FILE_NAME } from '../api/control.ts';
+import { formatLoginName } from '../api/access/login-names.ts';
 import type { ShardState } from '../api/shards/layout.ts';
 import {
   type Admission,
   type EndpointRequest,
   namesEndpoint,
+  type PersonalLogin,
+  type PersonalRequest,
   POOLER_SUFFIX,
   type RoleLogin,
   type RunningCompute,
@@ -24,6 +27,7 @@ import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import { StrataError } from '../base/errors.ts';
 import { isLoopback } from '../base/net/addresses.ts';
 import { Access } from './access/access.ts';
+import { LOGIN_NAMES_CLUSTER_VERSION, PersonalLogins } from './access/personal-logins.ts';
 import { Branches, purgeProject } from './branches/branches.ts';
 import { SchemaBranches } from './branches/schema-branches.ts';
 import { ApiKeys } from './core/api-keys.ts';
@@ -38,7 +42,7 @@ import { every, ScheduledJobs } from './scheduled-jobs.ts';
 import { recoverJobs } from './job-recovery.ts';
 import { providePassword } from './branches/new-passwords.ts';
 import { Catalog } from './endpoints/catalog.ts';
-import { endpointForClient } from './endpoints/client-endpoint.ts';
+import { branchIdForClient, endpointForClient } from './endpoints/client-endpoint.ts';
 import { type ConnectionParts, connectionUri, ownPlace } from './endpoints/connection-uri.ts';
 import { replicaOf } from './endpoints/replicas.ts';
 import { createEndpoints, type Endpoints } from './endpoints/endpoints.ts';
@@ -65,7 +69,7 @@ import { SpaceReclaimer } from './space-reclaimer.ts';
 import { fillBranchVersions } from './metadata/branch-versions.ts';
 import { IS_SHARD } from './metadata/conditions.ts';
 import { db, lit } from './metadata/query.ts';
-import { Settings } from './metadata/settings.ts';
+import { clusterVersionObstacle, Settings } from './metadata/settings.ts';
 import { currentLayout } from './metadata/shard-layouts.ts';
 import type { EndpointRow, RoleRow, Metadata } from './metadata/metadata.ts';
 import { Upgrades } from './upgrade/upgrades.ts';
@@ -93,6 +97,8 @@ interface ConnectionUriOptions {
   /** The client's name for this machine, if it is elsewhere. Without `host`, it replaces a loopback address. */
   readonly remoteHost?: string | undefined;
   readonly isPooled?: boolean;
+  /** The caller, who gets a personal login where that applies. Without it, the string has the role's own password. */
+  readonly access?: Access | undefined;
   readonly passwordOf?: (role: RoleRow) => string | undefined;
 }
 
@@ -113,6 +119,7 @@ export class Control implements WakeService, WalKeys {
   readonly catalog: Catalog;
   readonly operations: Operations;
   readonly apiKeys: ApiKeys;
+  readonly personalLogins: PersonalLogins;
   readonly quotaReport: QuotaReport;
   readonly context: ControlContext;
   readonly dueWork: ScheduledJobs;
@@ -134,6 +141,7 @@ export class Control implements WakeService, WalKeys {
   private constructor(context: ControlContext, apiKeyFile: string) {
     this.context = context;
     this.operations = context.operations;
+    this.personalLogins = new PersonalLogins(this.context);
     this.catalog = new Catalog(context);
     this.endpoints = createEndpoints(context, this.catalog);
     this.branches = new Branches(context, this.catalog, this.endpoints);
@@ -316,6 +324,14 @@ export class Control implements WakeService, WalKeys {
     return this.context.computeAdmin.roleLogin(endpointId, user, database);
   }
 
+  async personalLogin(request: PersonalRequest): Promise<PersonalLogin | undefined> {
+    const { metadata } = this.context;
+    const branch = metadata.byId('branches', branchIdForClient(metadata, request))!;
+    const role = this.catalog.roles(branch.id).find(({ name }) => name === request.user);
+    const password = role && this.catalog.password(role);
+    return password === undefined ? undefined : this.personalLogins.find(request.holder, branch, role!, password);
+  }
+
   shardState(endpointId: string, knownSchemaId: number | null): Promise<ShardState> {
     return this.context.computeShards.state(endpointId, knownSchemaId);
   }
@@ -347,7 +363,7 @@ export class Control implements WakeService, WalKeys {
     databaseName: string,
     options: ConnectionUriOptions = {},
   ): string {
-    const { isPooled = false, passwordOf = (role) => this.catalog.password(role) } = options;
+    const { isPooled = false } = options;
     const { hasEndpointNames, proxyHost } = this.context.config;
     const host = options.host ?? (hasEndpointNames !== true && isLoopback(proxyHost) ? options.remoteHost : undefined);
     const role = this.catalog.loginRole(endpoint.branch_id, roleName);
@@ -358,10 +374,28 @@ export class Control implements WakeService, WalKeys {
       currentLayout(metadata, metadata.byId('branches', endpoint.branch_id)!)?.database.name === database.name;
     return connectionUri({
       ...this.#placeOf(endpoint, host, isPooled || isSharded),
-      role: role.name,
-      password: passwordOf(role),
+      ...this.loginOf(endpoint, role, options),
       database: database.name,
     });
+  }
+
+  /** Returns the user name and the password of a connection string. */
+  loginOf(
+    endpoint: EndpointRow,
+    role: RoleRow,
+    options: ConnectionUriOptions,
+  ): Pick<ConnectionParts, 'user' | 'password'> {
+    const { access, passwordOf = (role) => this.catalog.password(role) } = options;
+    const { metadata } = this.context;
+    const branch = metadata.byId('branches', endpoint.branch_id)!;
+    const own = passwordOf(role);
+    const holder = own === undefined ? undefined : access && this.personalLogins.holderOf(access, branch);
+    const isNamed =
+      endpoint.type === 'read_only' && clusterVersionObstacle(metadata, LOGIN_NAMES_CLUSTER_VERSION) === undefined;
+    return {
+      user: formatLoginName({ role: role.name, holder, endpointId: isNamed ? endpoint.id : undefined }),
+      password: holder === undefined ? own : this.personalLogins.issue(access!, holder, branch, role),
+    };
   }
 
   /** Returns the endpoint with the given ID, or else the endpoint of the given branch or of the default branch. */

@@ -220,14 +220,14 @@ test('connection strings escape characters that are special in URLs or shells', 
   const parts = {
     host: '::1',
     port: 1,
-    role: 'a b',
+    user: 'a b',
     password: 'p@:/?#',
     database: "d/b (it's)!*",
     endpointName: 'ep-a-b-1',
   };
   const url = new URL(connectionUri(parts));
   assert.equal(url.host, '[::1]:1');
-  assert.equal(decodeURIComponent(url.username), parts.role);
+  assert.equal(decodeURIComponent(url.username), parts.user);
   assert.equal(decodeURIComponent(url.password), parts.password);
   assert.equal(decodeURIComponent(url.pathname), `/${parts.database}`);
   assert.equal(url.searchParams.get('sslmode'), 'require');

@@ -10,7 +10,11 @@ import {
   sharePasswords,
   team,
 } from '../../test/harness/team.ts';
+import { parseLoginName } from '../api/access/login-names.ts';
+import { keysOfPassword, parseVerifier } from '../postgres/scram.ts';
 import { undecidedPasswords } from './access/withdrawn-passwords.ts';
+import { Accounts } from './users/accounts.ts';
+import { readIdentity } from './users/identity-claims.ts';
 
 const OWNER = 'stratadb_owner';
 const [ROTATE, KEEP] = [{ rotate_passwords: true }, { accept_known_passwords: true }];
@@ -37,7 +41,23 @@ async function setUp(api: Api) {
   const isActive = ({ endpoint }: Place) => metadata.byId('endpoints', endpoint)!.state === 'active';
   const separate = (name: string, by?: Caller) =>
     addBranch(api, people.project, { name, init_source: 'schema-only' }, by);
-  return { ...people, at, reveal, verifierOf, createWithSql, isActive, separate };
+  /** Gets a connection string. `works` says whether the proxy would accept its personal login now. */
+  const loginOf = async ({ endpoint }: Place, by: Caller, query = '') => {
+    const path = `${at}/connection_uri?endpoint_id=${endpoint}&database_name=stratadb&role_name=${OWNER}${query}`;
+    const { username, password } = new URL(String((await api.ok(200, 'GET', path, undefined, by.headers))['uri']));
+    const { holder } = parseLoginName(username);
+    const works = async () => {
+      const login = await control.personalLogin({
+        endpointId: endpoint,
+        serverAddress: '',
+        user: OWNER,
+        holder: holder!,
+      });
+      return login !== undefined && (await keysOfPassword(password, parseVerifier(login.verifier)!)) !== undefined;
+    };
+    return { holder, password, works };
+  };
+  return { ...people, at, loginOf, reveal, verifierOf, createWithSql, isActive, separate };
 }
 
 /** Returns the kept and the replaced passwords of a response. */
@@ -222,6 +242,53 @@ test("an expired key loses its passwords except production's, but the end of a s
     [true, false, true],
   );
   assert.match(undecidedPasswords(metadata).join(), /on branch main/);
+});
+
+test("a key that expires gets a personal login to production, which ends with it and leaves the role's password", async () => {
+  await using api = new Api();
+  const { main, maintainer, loginOf, reveal, separate } = await setUp(api);
+  const { control, metadata } = api.world;
+  const key = callerOf(control.apiKeys.create('ci', 'all', null, { expires_at: api.world.nowMs + 1000 }));
+  const [own, login] = [await reveal(main), await loginOf(main, key)];
+  assert.deepEqual([login.holder, login.password === own, await login.works()], [`key-${key.keyId}`, false, true]);
+  assert.equal((await loginOf(main, maintainer)).password, own);
+  assert.equal((await loginOf(await separate('dev'), key)).holder, undefined);
+  const created = await api.ok(201, 'POST', '/projects', { project: { name: 'other' } }, key.headers);
+  assert.match(JSON.stringify(created['connection_uris']), /stratadb_owner\.strata-key-/);
+  api.world.nowMs += 1000;
+  assert.equal(await login.works(), false);
+  control.withdrawals.look();
+  await control.operations.idle();
+  assert.deepEqual([await reveal(main), undecidedPasswords(metadata)], [own, []]);
+});
+
+test('the personal login of a user of single sign-on outlasts a session, and never returns after a withdrawal', async () => {
+  await using api = new Api();
+  const { main, loginOf, reveal } = await setUp(api);
+  const { control, metadata } = api.world;
+  const { identities, sessions } = new Accounts(control);
+  const roles = [{ group: 'dba', role: 'admin' }] as const;
+  const config = {
+    issuer: 'https://id.example.com',
+    groupsClaim: 'groups',
+    roles,
+    allowedGroups: ['staff'],
+    allowedDomains: [],
+  };
+  const signIn = (group: string) =>
+    identities.signIn(readIdentity({ iss: config.issuer, sub: 'kim', groups: [group] }, config as never), undefined)!;
+  const session = () => callerOf(sessions.open(signIn('dba'), 'laptop'));
+  const [own, first] = [await reveal(main), session()];
+  const login = await loginOf(main, first);
+  await api.ok(200, 'DELETE', `/api_keys/${first.keyId}`, undefined, first.headers);
+  assert.equal(await login.works(), true);
+  signIn('staff');
+  assert.equal(await login.works(), false);
+  const second = await loginOf(main, session());
+  assert.deepEqual([await login.works(), await second.works()], [false, true]);
+  identities.reject(signIn('dba'));
+  assert.deepEqual([await second.works(), await reveal(main), undecidedPasswords(metadata)], [false, own, []]);
+  assert.equal((await loginOf(main, session(), '&shared=true')).password, own);
 });
 
 test('the key in the data directory counts as having seen all passwords', async () => {

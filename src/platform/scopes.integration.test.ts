@@ -189,7 +189,9 @@ test('each RPC method of the supervisor accepts only tokens with a permitted sco
     operations: Object.keys(methods),
     expected: {
       ...forEach('nextGeneration isLatestGeneration', ['pageserver'] as const),
-      ...forEach('admit keepAwake leave role computeOf sendWal shardState certificate', ['proxy'] as const),
+      ...forEach('admit keepAwake leave role personalLogin computeOf sendWal shardState certificate', [
+        'proxy',
+      ] as const),
       verifyWalKey: ['safekeeper'],
     },
     attempt: (method, token) => call('control', server.port, method, token),

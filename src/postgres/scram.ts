@@ -59,6 +59,14 @@ export async function keysOfPassword(password: Password, verifier: ScramVerifier
   return timingSafeEqual(sha256(keys.clientKey), verifier.storedKey) ? keys : undefined;
 }
 
+/** Encrypts or decrypts `keys`, such that only a proof of another password, whose keys are `by`, reveals them. */
+export function maskKeys(keys: ScramKeys, by: ScramKeys): ScramKeys {
+  return {
+    clientKey: xor(keys.clientKey, hmac(by.clientKey, 'Client Key Mask')),
+    serverKey: xor(keys.serverKey, hmac(by.clientKey, 'Server Key Mask')),
+  };
+}
+
 export class ScramClient {
   #secret: Password | ScramKeys;
   readonly #first: string;

@@ -15,10 +15,11 @@ import { chooseRequestId, currentRequestId, inRequest } from '../base/request-id
 import { encodeStartupPacket } from '../postgres/wire.ts';
 import { HttpClients } from './http/http-clients.ts';
 import { canBeHandedOff } from '../base/net/socket-handle.ts';
-import type { Proof } from './pool/authentication.ts';
+import { proofOf } from './pool/authentication.ts';
+import type { PersonalSession } from './pool/personal-logins.ts';
 import { Pool, type PoolOptions } from './pool/pool.ts';
 import { encodeSessionError, SessionError } from './pool/session-error.ts';
-import { RelayedLogins } from './relayed-login.ts';
+import { RelayedLogins, WRONG_PASSWORD } from './relayed-login.ts';
 import type { Router } from './router/router.ts';
 import type { Arrival } from './session/arrival.ts';
 import type { Passage } from './session/compute-access.ts';
@@ -49,7 +50,7 @@ interface Entry {
 export class Clients {
   readonly #options: ClientsOptions;
   readonly #passwords = new PasswordGuard();
-  readonly #logins = new RelayedLogins();
+  readonly #logins: RelayedLogins;
   #router: Promise<Router> | undefined;
   readonly pool: Pool;
   readonly http: HttpClients;
@@ -60,6 +61,7 @@ export class Clients {
       this.#router ??= import('./router/router.ts').then(({ Router }) => new Router(options.log));
       return (await this.#router).open(session);
     });
+    this.#logins = new RelayedLogins(this.pool.personalLogins);
     this.http = new HttpClients({
       serveClient: (stream, arrival) => this.serve(stream, arrival),
       pool: this.pool,
@@ -164,13 +166,15 @@ export class Clients {
     const { access, refusedRoles } = this.#options;
     const { serverAddress, clientAddress, isPooled } = arrival;
     const serverName = startup.serverName ?? arrival.serverName;
-    const { endpointId, at, user, database, parameters, ...target } = findTarget(startup.parameters, serverName);
+    const { endpointId, at, user, holder, database, parameters, ...target } = findTarget(
+      startup.parameters,
+      serverName,
+    );
     const endpoint = { endpointId, at, serverAddress, clientAddress };
     const password = arrival.isPasswordAhead === true ? await askPassword(client) : undefined;
     if (isPooled === true || target.isPooled) {
       const request = { ...endpoint, user, database };
-      const proof: Proof = password === undefined ? { kind: 'scram' } : { kind: 'password', password };
-      return void (await this.pool.attach(client, { request, parameters, protocol, proof }));
+      return void (await this.pool.attach(client, { request, holder, parameters, protocol, proof: proofOf(password) }));
     }
     if (refusedRoles.includes(user))
       throw new StrataError('unauthorized', `role "${user}" is reserved for the platform`);
@@ -179,7 +183,8 @@ export class Clients {
     const entered = await this.#enter(client, { ...endpoint, user }, async (entry) => {
       const { passage, said, signal, passwordTried } = entry;
       const read = Buffer.concat([packet, said]);
-      if (access.handsOver === 'all' && canBeHandedOff(client) && read.length <= READ_BYTES_MAX) {
+      const mayHandOff = access.handsOver === 'all' && holder === undefined;
+      if (mayHandOff && canBeHandedOff(client) && read.length <= READ_BYTES_MAX) {
         return passage.handOver(client, { passwordTried, read, lacksEndpoint });
       }
       const upstream = await sendStartup(passage, packet, signal);
@@ -187,16 +192,21 @@ export class Clients {
     });
     if (entered === true) return;
     const { upstream, passage, said, passwordTried } = entered;
+    let personal: PersonalSession | undefined;
     try {
-      await this.#logins.logIn(upstream, { client, said, compute: passage.compute, user, database, password });
+      const relayed = { client, said, compute: passage.compute, user, database, password };
+      const asked = { endpointId: endpointId ?? passage.defaultEndpointId, serverAddress, user };
+      if (holder === undefined) await this.#logins.logIn(upstream, relayed);
+      else personal = await this.#logins.logInPersonally(upstream, relayed, { ...asked, holder });
     } catch (error) {
       upstream.destroy();
       passage.settled();
-      passwordTried(false);
+      passwordTried(error instanceof SessionError && error.sqlState === WRONG_PASSWORD);
       if (!(error instanceof SessionError)) throw error;
       return void client.end(encodeSessionError(error)).resume();
     }
-    relay(client, upstream, passage, passwordTried, lacksEndpoint);
+    const cut = relay(client, upstream, passage, passwordTried, lacksEndpoint);
+    if (personal !== undefined && !upstream.destroyed) upstream.once('close', personal.watch(cut));
     relayedSessions.value++;
   }
 

@@ -1,12 +1,13 @@
 /**
  * How the proxies of a cluster find computes. The control plane pushes the routes of all awake endpoints, so a proxy
- * calls it only to wake an endpoint. These calls use the link between a role and the control plane.
+ * calls it only to wake an endpoint, and for personal logins. These calls use the proxy's link to the control plane.
  *
  *   control → proxy   updateRoutes RouteUpdate
  *   control → agent   updateGates AdmissionRuleUpdate
  *                     holdDoor {endpointId, waitsForClients} → {isKeptAwake}   admits no client until releaseDoor
  *                     releaseDoor {endpointId}                                 also implied by the loss of the link
  *   proxy → control   wake EndpointRequest → Destination, or null if the compute's agent has just disconnected
+ *                     personalLogin PersonalRequest → PersonalLogin or null
  */
 import type { Certificate } from '../../base/trust/certificate.ts';
 import type { RpcConnection } from '../../base/net/rpc-connection.ts';

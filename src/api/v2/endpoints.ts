@@ -169,6 +169,8 @@ export const endpointRoutes = {
          * The host name to put in the connection string, by which remote clients reach this machine. Not in Neon's API.
          */
         host,
+        /** Asks for the role's own password instead of a personal login. Not in Neon's API. */
+        shared: flagText,
       },
       ['database_name', 'role_name'],
     ),

@@ -10,6 +10,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { formatFields } from '../../base/format.ts';
 import type { ImportOptions } from './import-options.ts';
 import { byteProgressPrinter, watchJob } from '../client/progress.ts';
+import { notePersonalLogin } from '../projects/remote-uri.ts';
 import { withUpload } from './upload-pgdata.ts';
 
 export async function importDataDirectory(
@@ -59,6 +60,7 @@ export async function importDataDirectory(
     notes,
     duration_ms: context.now() - startedMs,
   };
+  if (uri !== undefined) notePersonalLogin(context, uri);
   show(context, options, value, () =>
     [
       formatFields([

@@ -5,6 +5,7 @@ import { subjectOf } from '../../pg-tools/restore-errors.ts';
 import { formatBytes, formatCount, formatDuration, formatFields } from '../../base/format.ts';
 import type { ImportOptions } from './import-options.ts';
 import type { ImportSource } from '../../pg-tools/import-source.ts';
+import { notePersonalLogin } from '../projects/remote-uri.ts';
 import type { ImportedRoles } from './import-roles.ts';
 import type { Target, TargetDatabase } from './import-target.ts';
 
@@ -53,6 +54,7 @@ export function report(context: CliContext, options: ImportOptions, outcome: Out
     not_restored: notRestored.map(({ kind, name, message }) => ({ kind, name, message })),
     notes,
   };
+  notePersonalLogin(context, target.uri);
   show(context, options, value, () => {
     const fields = formatFields([
       ['project', target.project.name],

@@ -3,6 +3,7 @@ import type { Command } from 'commander';
 import type { Client } from 'pg';
 import type { Driver } from '../../api/client/driver-forms.ts';
 import { verifiedUri } from '../../api/client/verified-uri.ts';
+import { requiringPast } from '../../api/access/login-names.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import {
@@ -20,7 +21,14 @@ import { CliError } from '../../base/cli-error.ts';
 import { CERTIFICATE_HINT, isCertificateError, sslModeOptions } from '../../base/net/ssl-mode.ts';
 import type { CliEnvironment } from '../client/platform.ts';
 import { parsePoint, POINT_FORMS } from '../client/point.ts';
-import { caFileFor, type DriverOptions, printedUri, remoteHost, withDriverOptions } from './remote-uri.ts';
+import {
+  caFileFor,
+  type DriverOptions,
+  notePersonalLogin,
+  printedUri,
+  remoteHost,
+  withDriverOptions,
+} from './remote-uri.ts';
 import { parameterOfVariable } from '../../pg-tools/source/connection-parameters.ts';
 
 /** Allows time for a suspended endpoint to wake. Equals the proxy's wake timeout. */
@@ -32,6 +40,7 @@ interface ConnectOptions extends ProjectOptions {
   readonly database?: string;
   readonly host?: string;
   readonly pooled?: boolean;
+  readonly shared?: boolean;
 }
 
 interface AtOption {
@@ -50,6 +59,7 @@ export function connectionStringCommand(context: CliContext): Command {
     '--pooled',
     'connect through the connection pooler (transaction pooling), for applications with many clients',
   );
+  command.option('--shared', "print the role's own password, for an application, instead of a personal login");
   command.option('--host <name>', 'host name or address at which remote clients reach this machine');
   command.option('--at <point>', `connect read-only to a past state of the branch: ${POINT_FORMS}`);
   withDriverOptions(command);
@@ -66,8 +76,11 @@ export function connectionStringCommand(context: CliContext): Command {
     // Avoid spaces in the value, because a space separates Postgres startup options.
     const value = encodeURIComponent(point?.value.replace(' ', 'T') ?? '');
     const plain =
-      point === undefined ? present : present.replace(/\?options=[^&]*/, `$&%20neon_${point.kind}%3A${value}`);
+      point === undefined
+        ? present
+        : requiringPast(present).replace(/\?options=[^&]*/, `$&%20neon_${point.kind}%3A${value}`);
     const uri = printedUri(context, plain, options.driver, await caFileFor(context, scope.api, plain, options));
+    notePersonalLogin(context, plain);
     if (point?.shownTime !== undefined) context.printError(`as of ${point.shownTime}`);
     show(context, options, { connection_uri: uri }, () => uri);
   });
@@ -141,7 +154,7 @@ export function withTarget(command: Command): Command {
 export async function connectionUri(
   scope: ProjectScope,
   wanted: string | undefined,
-  options: Pick<ConnectOptions, 'role' | 'database' | 'host' | 'pooled'> & Pick<DriverOptions, 'driver'>,
+  options: Pick<ConnectOptions, 'role' | 'database' | 'host' | 'pooled' | 'shared'> & Pick<DriverOptions, 'driver'>,
 ): Promise<string> {
   return uriOf(scope, await findTarget(scope, wanted, options), options);
 }
@@ -199,7 +212,7 @@ export async function targetIn(
 async function uriOf(
   scope: ProjectScope,
   target: Target,
-  { host, pooled, driver }: Pick<ConnectOptions, 'host' | 'pooled'> & Pick<DriverOptions, 'driver'>,
+  { host, pooled, shared, driver }: Pick<ConnectOptions, 'host' | 'pooled' | 'shared'> & Pick<DriverOptions, 'driver'>,
 ): Promise<string> {
   const { api, project } = scope;
   const { branch, endpointId, databaseName, roleName } = target;
@@ -212,10 +225,13 @@ async function uriOf(
       endpoint_id: endpointId,
       host,
       pooled,
+      shared,
     },
   });
   const other = host === undefined ? remoteHost(api, uri, driver) : undefined;
-  return other === undefined ? uri : uriOf(scope, target, { host: other, pooled: pooled === true });
+  return other === undefined
+    ? uri
+    : uriOf(scope, target, { host: other, pooled: pooled === true, ...(shared && { shared }) });
 }
 
 /** Converts a connection string to libpq environment variables. */

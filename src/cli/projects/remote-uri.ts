@@ -2,9 +2,10 @@
 import { type Command, Option } from 'commander';
 import { type Driver, DRIVERS, forDriver, withTls } from '../../api/client/driver-forms.ts';
 import { rootCertificateFile } from '../../api/client/verified-uri.ts';
+import { personalLoginEnd } from '../../api/access/login-names.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { isLocalUrl } from '../../base/net/addresses.ts';
-import type { CommonOptions } from '../client/context.ts';
+import type { CliContext, CommonOptions } from '../client/context.ts';
 import type { CliEnvironment, PlatformClient } from '../client/platform.ts';
 
 export interface DriverOptions {
@@ -42,18 +43,28 @@ export function remoteHost({ origin }: PlatformClient, uri: string, driver?: Dri
  * for scripts does not, because they pass the string to containers and other machines, which lack the file.
  */
 export async function tableUri(
-  context: CliEnvironment,
+  context: CliContext,
   api: PlatformClient,
   { output }: CommonOptions,
   uri: string | undefined,
 ): Promise<string> {
   if (uri === undefined) return '-';
+  notePersonalLogin(context, uri);
   if (output !== 'table') return uri;
   return printedUri(
     context,
     uri,
     'psql',
     api.isLogin ? await caFileFor(context, api, uri, { driver: 'psql' }) : undefined,
+  );
+}
+
+/** Call it for each string that a command prints, so that no application comes to depend on a personal login. */
+export function notePersonalLogin(context: CliContext, uri: string): void {
+  const end = personalLoginEnd(uri);
+  if (end === undefined) return;
+  context.printError(
+    `note: this login stops working ${end}; for an application, run "strata connection-string --shared"`,
   );
 }
 

@@ -1,5 +1,6 @@
 /** Shows a branch's connection string in the selected format. The password is hidden until the user reveals it. */
 import { useState } from 'preact/hooks';
+import { personalLoginEnd } from '../../api/access/login-names.ts';
 import type { Endpoint } from '../../api/v2/endpoints.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { useBranchDatabase } from '../parts/branch-database.tsx';
@@ -27,6 +28,7 @@ export function ConnectPanel({ project, branchId, endpoints }: ConnectPanelProps
     endpointId,
   });
   const text = uri === undefined ? undefined : CONNECTION_FORMS[form](uri);
+  const loginEnd = uri && personalLoginEnd(uri);
   return (
     <section class="connect" aria-label="Connect">
       <div class="toolbar">
@@ -68,6 +70,11 @@ export function ConnectPanel({ project, branchId, endpoints }: ConnectPanelProps
         </label>
       </div>
       {isSharded && <p class="quiet">Only pooled connections reach a sharded database.</p>}
+      {loginEnd && (
+        <p class="quiet">
+          This login stops working {loginEnd}. For an application, run <code>strata connection-string --shared</code>.
+        </p>
+      )}
       {error !== null && <Failure error={error} />}
       {text === undefined || uri === undefined ? (
         error === null && <Loading />

@@ -7,6 +7,9 @@ import type { BranchRow, Metadata, RoleRow } from '../metadata/metadata.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import { isWithdrawn, isWithdrawnEverywhere } from './withdrawn-passwords.ts';
 
+/** Begins the name of a grant (personal-logins.ts), which stands in the records in place of a verifier. */
+export const GRANT_PREFIX = 'personal login ';
+
 export interface Holder {
   /** The name in the records of seen passwords. */
   readonly name: string;
@@ -100,6 +103,8 @@ export function knowledgeOf(metadata: Metadata, holder: Holder, projectIds?: rea
     if (opened.length > 0 && lost.length === 0) continue;
     passwords.set(verifier, { projectId, verifier, logins });
     for (const { id } of lost) reached.set(id, Math.min(reached.get(id) ?? Infinity, seenAt ?? 0));
+    // The proxy ends the sessions of a personal login.
+    if (verifier.startsWith(GRANT_PREFIX)) continue;
     if (shown !== undefined && lost.includes(shown) && !logins.some(({ branch }) => branch.id === shown.id))
       sessions.push(...changedWhileRunning(metadata, shown));
   }

@@ -53,9 +53,7 @@ export function recordSeenPasswords(api: FastifyInstance, { metadata, now }: Con
     const verifiers = traces.get(request)?.end(typeof payload === 'string' ? payload : '') ?? [];
     const { project } = request.params as { readonly project?: string };
     const unrecorded = verifiers.flatMap((verifier) => {
-      const { key, user } = request.access;
-      const names = [nameOfKey(key.id), ...(user === undefined ? [] : [user.name.toLowerCase()])];
-      return names.filter((name) => !metadata.has(recordOf(name, verifier))).map((name) => ({ name, verifier }));
+      return unrecordedNames(metadata, request.access, verifier).map((name) => ({ name, verifier }));
     });
     if (unrecorded.length > 0) record(metadata, unrecorded, now(), project);
     done();
@@ -140,6 +138,13 @@ export function recordKnown(
   }
 }
 
+/** Records that the caller has been shown a personal login to the branch (personal-logins.ts). */
+export function recordGrant(metadata: Metadata, access: Access, branch: BranchRow, grant: string, nowMs: number): void {
+  const row = { project_id: branch.project_id, scram_verifier: grant, branch_id: branch.id, seen_at: nowMs };
+  for (const name of unrecordedNames(metadata, access, grant))
+    metadata.insert('seen_passwords', { ...row, user_name: name });
+}
+
 /** Returns true if a user of this name has ever seen a password of an existing project. */
 export function hasSeenPasswords(metadata: Metadata, userName: string): boolean {
   return metadata.has(anyRecordOf(userName.toLowerCase()));
@@ -147,6 +152,11 @@ export function hasSeenPasswords(metadata: Metadata, userName: string): boolean 
 
 export function nameOfKey(id: number): string {
   return `key ${id}`;
+}
+
+function unrecordedNames(metadata: Metadata, { key, user }: Access, verifier: string): string[] {
+  const names = [nameOfKey(key.id), ...(user === undefined ? [] : [user.name.toLowerCase()])];
+  return names.filter((name) => !metadata.has(recordOf(name, verifier)));
 }
 
 /**

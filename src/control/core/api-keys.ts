@@ -53,6 +53,11 @@ export function isSessionKey({ name }: ApiKeyRow): boolean {
   return name === BROWSER_KEY_NAME || name.startsWith(CLI_KEY_PREFIX);
 }
 
+/** Returns true for a session whose owner can simply begin another, so that its end takes no access away. */
+export function isSignIn(key: ApiKeyRow): boolean {
+  return isSessionKey(key);
+}
+
 export class ApiKeys {
   readonly #metadata: Metadata;
   readonly #path: string;

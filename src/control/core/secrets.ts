@@ -6,7 +6,7 @@
  * bytes of the key file. The context, which identifies the password's owner, is authenticated data, so the bytes cannot
  * be decrypted in another row.
  */
-import { createCipheriv, createDecipheriv, createHash, randomBytes } from 'node:crypto';
+import { createCipheriv, createDecipheriv, createHash, hkdfSync, randomBytes } from 'node:crypto';
 import { chmodSync, readFileSync } from 'node:fs';
 import { writeFileDurably } from '../../base/disk/durable-file.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -44,6 +44,11 @@ export class SecretBox {
     const key = randomBytes(KEY_SIZE);
     writeFileDurably(path, key, 0o600);
     return new SecretBox(key);
+  }
+
+  /** Derives a secret of 32 bytes from the key. Each purpose gets an unrelated secret. */
+  derive(purpose: string): Buffer {
+    return Buffer.from(hkdfSync('sha256', this.#key, '', createHash('sha256').update(purpose).digest(), KEY_SIZE));
   }
 
   seal(secret: string, context: string): Buffer {

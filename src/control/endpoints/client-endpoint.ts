@@ -17,6 +17,8 @@ import {
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import type { EndpointRow, Metadata } from '../metadata/metadata.ts';
 
+type EndpointName = Pick<EndpointRequest, 'endpointId' | 'serverAddress'>;
+
 const NEXT_STEP = '"strata connection-string BRANCH" prints the connection string of a branch';
 
 const visible = db.selectFrom('endpoints').selectAll().where(IS_VISIBLE_ENDPOINT);
@@ -51,6 +53,11 @@ export function endpointForClient(metadata: Metadata, request: EndpointRequest):
   return request.isToWrite ? writerOf(metadata, row) : chooseReplica(metadata, row, request.lastEndpointId);
 }
 
+/** Returns the ID of the branch that a client reaches, without checking whether the client may connect. */
+export function branchIdForClient(metadata: Metadata, request: EndpointName): string {
+  return (namedEndpoint(metadata, request) ?? defaultEndpoint(metadata)).branch_id;
+}
+
 export function refuseDisabled({ id, disabled }: EndpointRow): void {
   if (disabled) throw new StrataError('forbidden', `endpoint ${id} is disabled`);
 }
@@ -63,7 +70,7 @@ function writerOf(metadata: Metadata, { id, branch_id: branchId }: EndpointRow):
   throw new StrataError('not-found', `the branch of endpoint ${id} has no read-write endpoint: ${nextStep}`);
 }
 
-function namedEndpoint(metadata: Metadata, { endpointId, serverAddress }: EndpointRequest): EndpointRow | undefined {
+function namedEndpoint(metadata: Metadata, { endpointId, serverAddress }: EndpointName): EndpointRow | undefined {
   const id = endpointId?.endsWith(POOLER_SUFFIX) ? endpointId.slice(0, -POOLER_SUFFIX.length) : endpointId;
   const byId = id === undefined ? undefined : (metadata.get(addressableById(id)) ?? metadata.get(firstOfBranch(id)));
   if (id !== undefined && byId === undefined) {

@@ -11,8 +11,9 @@ import type { EndpointRow } from '../metadata/metadata.ts';
 export interface ConnectionParts {
   readonly host: string;
   readonly port: number;
-  readonly role: string;
-  /** The role's password. If undefined, the connection string has none and the client prompts for it. */
+  /** The role, with its suffixes (api/access/login-names.ts). */
+  readonly user: string;
+  /** If undefined, the connection string has none and the client prompts for it. */
   readonly password: string | undefined;
   readonly database: string;
   /**
@@ -24,7 +25,7 @@ export interface ConnectionParts {
 
 export function connectionUri(parts: ConnectionParts): string {
   const password = parts.password === undefined ? '' : `:${encode(parts.password)}`;
-  const user = `${encode(parts.role)}${password}`;
+  const user = `${encode(parts.user)}${password}`;
   const host = parts.host.includes(':') ? `[${parts.host}]` : parts.host;
   const database = encode(parts.database);
   const options = parts.endpointName === undefined ? '' : `?options=endpoint%3D${parts.endpointName}&sslmode=require`;

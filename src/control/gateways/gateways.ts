@@ -13,7 +13,7 @@ import type {
   ProxyAddress,
   RouteUpdate,
 } from '../../api/gateway/routes.ts';
-import type { EndpointRequest, WakeService } from '../../api/wake.ts';
+import type { EndpointRequest, PersonalRequest, WakeService } from '../../api/wake.ts';
 import { allow, type RpcMethod } from '../../base/net/rpc.ts';
 import type { Issuer } from '../../base/trust/issuer.ts';
 import type { Holder } from '../../base/trust/revocations.ts';
@@ -74,7 +74,7 @@ export class Gateways implements RemoteGateways {
   #publishing: NodeJS.Timeout | undefined;
   #isClosed = false;
 
-  constructor(context: ControlContext, control: Pick<WakeService, 'wake'>, options: GatewaysOptions) {
+  constructor(context: ControlContext, control: Pick<WakeService, 'wake' | 'personalLogin'>, options: GatewaysOptions) {
     this.#context = context;
     this.#options = options;
     this.#routes = new RouteChanges(context.metadata, options.agentOf);
@@ -85,7 +85,10 @@ export class Gateways implements RemoteGateways {
     const wake = allow(['proxy'], async (request: EndpointRequest, { signal, connection }) => ({
       result: await this.#wake(control, request, signal, connection),
     }));
-    this.methods = { wake };
+    const personalLogin = allow(['proxy'], async (request: PersonalRequest) => ({
+      result: (await control.personalLogin(request)) ?? null,
+    }));
+    this.methods = { wake, personalLogin };
   }
 
   /**

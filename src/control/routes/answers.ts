@@ -97,6 +97,16 @@ export function streamedText(): { readonly text: PassThrough; readonly write: (p
   return { text, write };
 }
 
+/** Returns `passwordOf`, unless the caller gets personal logins to the branch, and so no password of a role. */
+export function unlessPersonal(
+  control: Control,
+  { access }: FastifyRequest,
+  branch: BranchRow,
+  passwordOf: PasswordOf,
+): PasswordOf {
+  return control.personalLogins.holderOf(access, branch) === undefined ? passwordOf : () => undefined;
+}
+
 /** Returns the connection details for each database whose login role has a known password. */
 export function connectionDetails(
   control: Control,
@@ -109,14 +119,16 @@ export function connectionDetails(
   const roles = new Map(catalog.roles(endpoint.branch_id).map((row) => [row.name, row]));
   return catalog.databases(endpoint.branch_id).flatMap((database) => {
     const owner = roles.get(database.login_role);
-    const password = owner && passwordOf(owner);
+    if (owner === undefined) return [];
+    const options = { passwordOf, remoteHost, access: request.access };
+    const { user, password } = control.loginOf(endpoint, owner, options);
     if (password === undefined) return [];
     return {
-      connection_uri: control.connectionUri(endpoint, database.login_role, database.name, { passwordOf, remoteHost }),
+      connection_uri: control.connectionUri(endpoint, database.login_role, database.name, options),
       connection_parameters: {
         database: database.name,
         password,
-        role: database.login_role,
+        role: user,
         host: shapes.endpointHost(endpoint, false, context.config),
         pooler_host: shapes.endpointHost(endpoint, true, context.config),
       },

@@ -82,7 +82,7 @@ interface OpenedSession extends SqlSession {
 }
 
 function openSession(target: ConnectionString, arrival: NamedArrival, pool: Pool): OpenedSession {
-  const { endpointId, at, user, database, parameters } = findTarget(target.parameters, arrival.serverName);
+  const { endpointId, at, user, holder, database, parameters } = findTarget(target.parameters, arrival.serverName);
   const { serverAddress, clientAddress } = arrival;
   const [stream, served] = duplexPair();
   // When the HTTP side closes its end of the in-memory stream pair, close the pool's end too, as with a real socket
@@ -90,6 +90,7 @@ function openSession(target: ConnectionString, arrival: NamedArrival, pool: Pool
   stream.once('close', () => served.destroy());
   const attached = pool.attach(served, {
     request: { endpointId, at, user, database, serverAddress, clientAddress },
+    holder,
     parameters,
     protocol: PROTOCOL_3_0,
     proof: { kind: 'password', password: target.password },

@@ -41,6 +41,11 @@ const BINDING_MECHANISM = 'SCRAM-SHA-256-PLUS';
 const ITERATIONS = 4096;
 const KNOWN_PASSWORDS_MAX = 1000;
 
+/** `password` is the client's password, if the client has sent it in clear text. */
+export function proofOf(password: Password | undefined): Proof {
+  return password === undefined ? { kind: 'scram' } : { kind: 'password', password };
+}
+
 export class Authenticator {
   /**
    * The secret from which a fake SCRAM salt is derived for a database role that has no password verifier. The same role

@@ -22,6 +22,7 @@ import { EndpointServers } from './endpoint-servers.ts';
 import { type ResolvedLogin, LoginCache } from './login-cache.ts';
 import { encodeParameterStatus, READY } from './messages.ts';
 import { FORWARDING_PARAMETER } from './forwarding.ts';
+import { PersonalLogins, type PersonalSession } from './personal-logins.ts';
 import { poolMetrics } from './pool-metrics.ts';
 import type { ServerGroup } from './server-group.ts';
 import { logIn } from './server-login.ts';
@@ -42,6 +43,8 @@ export interface PoolOptions {
 
 export interface PoolSession {
   readonly request: ClientRequest;
+  /** The holder of a personal login. */
+  readonly holder?: string | undefined;
   /** Startup parameters for Postgres, `user` and `database` among them. */
   readonly parameters: ReadonlyMap<string, string>;
   /** Protocol version as the client sent it, major << 16 | minor. */
@@ -79,6 +82,7 @@ export class Pool {
   readonly #passwords: PasswordGuard;
   readonly #openRouted: OpenRouted;
   readonly #authenticator = new Authenticator();
+  readonly personalLogins: PersonalLogins;
   readonly #endpoints = new Map<string, EndpointServers>();
   /** Clients by their cancel key (process ID and secret), in hex. */
   readonly #clients = new Map<string, Pick<PooledClient, 'cancel'>>();
@@ -98,6 +102,7 @@ export class Pool {
     this.#openRouted = openRouted;
     this.#options = options;
     this.#passwords = passwords;
+    this.personalLogins = new PersonalLogins(options.access);
     this.#entrances = new LoginCache(options.access, this.#logins);
     this.#tending = setInterval(() => this.#tend(), TEND_INTERVAL_MS).unref();
   }
@@ -207,6 +212,13 @@ export class Pool {
     connection.write(Buffer.concat([AUTHENTICATION_OK, ...statuses, encodeMessage('K', key), READY]));
     const id = key.toString('hex');
     connection.once('close', () => this.#clients.delete(id));
+    const stopWatching = proved.watch?.(() => {
+      void this.#clients.get(id)?.cancel();
+      // The in-memory stream of an HTTP request tells its other side only of an end.
+      connection.end();
+      setImmediate(() => connection.destroy());
+    });
+    if (stopWatching !== undefined) connection.once('close', stopWatching);
     pooledSessions.value++;
     if (serveRouted !== undefined) {
       this.#clients.set(id, serveRouted(connection, key.readUInt32BE()));
@@ -282,10 +294,16 @@ export class Pool {
   /** Authenticates the client. Resolves to undefined if the client has disconnected. */
   async #authenticate(
     client: Duplex,
-    { request, proof }: PoolSession,
+    { request, holder, proof }: PoolSession,
     signal: AbortSignal,
-  ): Promise<(ResolvedLogin & { readonly keys: ScramKeys }) | undefined> {
+  ): Promise<(ResolvedLogin & Partial<PersonalSession> & { readonly keys: ScramKeys }) | undefined> {
     const entrance = this.#entrances.known(request) ?? (await this.#entrances.ask(request, signal));
+    if (holder !== undefined) {
+      const { serverAddress, user, endpointId = entrance.defaultEndpointId } = request;
+      const asked = { endpointId, serverAddress, user, holder };
+      const personal = await this.personalLogins.authenticate(client, asked, entrance.login.verifier, proof);
+      return personal && { ...entrance, ...personal };
+    }
     const keys = await this.#authenticator.authenticate(client, request.user, entrance.login.verifier, proof);
     return keys && { ...entrance, keys };
   }

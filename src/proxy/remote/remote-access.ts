@@ -1,7 +1,10 @@
-/** Reaches the computes of a cluster through their agents' gateways. The control plane is needed only for wakes. */
+/**
+ * Reaches the computes of a cluster through their agents' gateways. The control plane is needed only for wakes and
+ * personal logins.
+ */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { AgentContact, Destination, Peer, RouteUpdate } from '../../api/gateway/routes.ts';
-import type { EndpointRequest } from '../../api/wake.ts';
+import type { EndpointRequest, PersonalLogin, PersonalRequest } from '../../api/wake.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Identity } from '../../base/trust/identity.ts';
 import type { Joiner } from '../native/joiner.ts';
@@ -79,6 +82,12 @@ export class RemoteAccess implements ComputeAccess {
       if (performance.now() > deadlineMs) throw unreachable(request, control !== undefined, cause);
       if (attempt > 0) await sleep(Math.min(20 * attempt, RETRY_DELAY_MAX_MS));
     }
+  }
+
+  async personalLogin(request: PersonalRequest): Promise<PersonalLogin | undefined> {
+    if (this.control?.signal.aborted !== false)
+      throw new StrataError('unavailable', 'could not check a personal login because the control plane is unreachable');
+    return ((await this.control.call('personalLogin', request)).result as PersonalLogin | null) ?? undefined;
   }
 
   cancel(request: Buffer): Promise<void> {

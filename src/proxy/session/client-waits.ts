@@ -25,6 +25,7 @@ export function measured(access: ComputeAccess, log: Logger): ComputeAccess {
       }
       return passage;
     },
+    personalLogin: (request) => access.personalLogin(request),
     cancel: (request) => access.cancel(request),
   };
 }

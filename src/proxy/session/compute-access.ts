@@ -7,10 +7,10 @@ import type { Socket } from 'node:net';
 import type { Duplex } from 'node:stream';
 import type { PoolSignals } from '../../api/gateway/gateway-protocol.ts';
 import type { ShardState } from '../../api/shards/layout.ts';
-import type { EndpointRequest, RoleLogin, TlsClients } from '../../api/wake.ts';
+import type { EndpointRequest, RoleLogin, TlsClients, WakeService } from '../../api/wake.ts';
 import type { PasswordTried } from './password-guard.ts';
 
-export interface ComputeAccess {
+export interface ComputeAccess extends Pick<WakeService, 'personalLogin'> {
   /**
    * Which clients' sockets can be handed off to Postgres: none, only those that use TLS, or all. The proxy relays the
    * connections of the remaining clients.

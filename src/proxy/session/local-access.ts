@@ -6,7 +6,7 @@ import { once } from 'node:events';
 import { connect, type Socket } from 'node:net';
 import { sendCancel } from '../../api/gateway/cancel.ts';
 import { readCatalogSignals } from '../../api/files/catalog-signals.ts';
-import type { EndpointRequest, RunningCompute, WakeService } from '../../api/wake.ts';
+import type { EndpointRequest, PersonalLogin, PersonalRequest, RunningCompute, WakeService } from '../../api/wake.ts';
 import type { NativeSockets } from '../native/native.ts';
 import type { ComputeAccess, ComputeHandle, Passage } from './compute-access.ts';
 import { handOff } from './handoff.ts';
@@ -34,6 +34,10 @@ export class LocalAccess implements ComputeAccess {
       handOver: (client, handoff) => handOff(this.#sockets!, client, admission, handoff),
       settled: () => admission.settled(),
     };
+  }
+
+  personalLogin(request: PersonalRequest): Promise<PersonalLogin | undefined> {
+    return this.#wakeService.personalLogin(request);
   }
 
   /** The process ID in a cancel request identifies the compute, whose Postgres checks the secret. */

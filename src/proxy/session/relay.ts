@@ -4,7 +4,7 @@
  */
 import type { Duplex } from 'node:stream';
 import { TLSSocket } from 'node:tls';
-import { cstring, encodeMessage } from '../../postgres/wire.ts';
+import { cstring, encodeCancelRequest, encodeMessage } from '../../postgres/wire.ts';
 import type { Passage } from './compute-access.ts';
 import { ERROR_RESPONSE, MESSAGE_HEADER_BYTES } from './packets.ts';
 import type { PasswordTried } from './password-guard.ts';
@@ -17,14 +17,19 @@ const CANCEL_KEY_BYTES_MAX = 4 + 256;
 /** The SQLSTATE field of a wrong-password error. Postgres sends that error in one write. */
 const WRONG_PASSWORD = '\0C28P01\0';
 
+/** Returns a function that cancels the session's statement, and closes both connections. */
 export function relay(
   client: Duplex,
   upstream: Duplex,
   passage: Passage,
   passwordTried: PasswordTried,
   lacksEndpoint: boolean,
-): void {
-  const watcher = new SessionStartWatcher((key) => passage.noteCancelKey?.(key));
+): () => void {
+  let cancelKey: Buffer | undefined;
+  const watcher = new SessionStartWatcher((key) => {
+    cancelKey = key;
+    passage.noteCancelKey?.(key);
+  });
   const settle = (isWrong: boolean): void => {
     passage.settled();
     passwordTried(isWrong);
@@ -59,6 +64,12 @@ export function relay(
   client.pipe(upstream);
   if (client.destroyed) leave();
   else client.once('close', leave);
+  return () => {
+    client.destroy();
+    upstream.destroy();
+    if (cancelKey === undefined) return;
+    passage.compute.cancel(encodeCancelRequest(cancelKey.readUInt32BE(0), cancelKey.subarray(4))).catch(() => {});
+  };
 }
 
 /** Appends a hint to an ErrorResponse, whose fields end with a zero byte. Leaves any other bytes unchanged. */

@@ -51,6 +51,18 @@ test('conflicting or malformed endpoint names are rejected and quoted in the err
   assert.throws(() => findTarget(new Map(), undefined), /no user name specified/);
 });
 
+test('the suffixes of the user name select the login and the endpoint, and Postgres gets only the role', () => {
+  const of = (user: string, options = '') => findTarget(new Map(Object.entries({ user, options })), undefined);
+  const found = of('a.b.strata-key-7.ep-calm-sea-12345678');
+  assert.deepEqual([found.user, found.holder, found.endpointId], ['a.b', 'key-7', 'ep-calm-sea-12345678']);
+  assert.deepEqual([found.parameters.get('user'), found.database], ['a.b', 'a.b']);
+  assert.equal(of('a.ep-calm-sea-12345678', 'endpoint=ep-calm-sea-12345678-pooler').isPooled, true);
+  assert.throws(() => of('a.ep-calm-sea-12345678', 'endpoint=ep-b'), /"ep-calm-sea-12345678".*"ep-b"/);
+  assert.equal(of('a.strata-past', 'neon_lsn:0/1').user, 'a');
+  assert.throws(() => of('a.strata-past', 'endpoint=ep-b'), /specifies no point in time/);
+  for (const role of ['a.ep-1', 'a.key-1', '.strata-past', 'a\nb']) assert.equal(of(role).user, role);
+});
+
 test('the database defaults to the user name', () => {
   assert.equal(target('').database, 'alice');
 });

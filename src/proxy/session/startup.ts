@@ -2,6 +2,7 @@
  * Finds a client's target endpoint, role and database in its startup message. See StartupMessage in
  * https://www.postgresql.org/docs/17/protocol-message-formats.html, and libpq's `options` parameter.
  */
+import { parseLoginName } from '../../api/access/login-names.ts';
 import { POINT_IN_TIME_OPTIONS } from '../../api/settings/read-only-settings.ts';
 import { type HistoryPoint, POOLER_SUFFIX } from '../../api/wake.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -9,7 +10,10 @@ import { StrataError } from '../../base/errors.ts';
 export interface Target {
   readonly endpointId: string | undefined;
   readonly at: HistoryPoint | undefined;
+  /** The role, without the suffixes of the user name. */
   readonly user: string;
+  /** The holder of a personal login. */
+  readonly holder: string | undefined;
   readonly database: string;
   /** True if the endpoint was named with the `-pooler` suffix. */
   readonly isPooled: boolean;
@@ -34,9 +38,8 @@ const BRANCH_HOST = /^(br-[a-z]+-[a-z]+-[a-z0-9]+)\./;
  * name, if any. Throws `bad-request` if endpoint names conflict or are malformed.
  */
 export function findTarget(parameters: ReadonlyMap<string, string>, serverName: string | undefined): Target {
-  const user = parameters.get('user');
-  if (user === undefined || user === '')
-    throw new StrataError('bad-request', 'no user name specified in startup packet');
+  const { role: user, holder, endpointId: fromUser, isPast } = parseLoginName(parameters.get('user') ?? '');
+  if (user === '') throw new StrataError('bad-request', 'no user name specified in startup packet');
   const { endpointId: namedByOptions, at, rest } = splitOptions(parameters.get('options') ?? '');
   const { endpointId: fromName, isPooled } = endpointOfServerName(serverName);
   const fromOptions = withoutPooler(namedByOptions);
@@ -46,13 +49,28 @@ export function findTarget(parameters: ReadonlyMap<string, string>, serverName: 
       `the options specify endpoint "${fromOptions}", but the host name specifies "${fromName}"`,
     );
   }
-  const passed = new Map(parameters);
+  const named = fromOptions ?? fromName;
+  if (fromUser !== undefined && named !== undefined && fromUser !== named) {
+    throw new StrataError(
+      'bad-request',
+      `the user name specifies endpoint "${fromUser}", but the options or the host name specify "${named}"`,
+    );
+  }
+  if (isPast === true && at === undefined) {
+    throw new StrataError(
+      'bad-request',
+      'the user name is for a past state, but the connection specifies no point in time: ' +
+        'pass the "options" parameter of the connection string',
+    );
+  }
+  const passed = new Map(parameters).set('user', user);
   passed.delete('options');
   if (rest !== '') passed.set('options', rest);
   return {
-    endpointId: fromOptions ?? fromName ?? (at && BRANCH_HOST.exec(serverName ?? '')?.[1]),
+    endpointId: named ?? fromUser ?? (at && BRANCH_HOST.exec(serverName ?? '')?.[1]),
     at,
     user,
+    holder,
     database: parameters.get('database') ?? user,
     isPooled: isPooled || namedByOptions?.endsWith(POOLER_SUFFIX) === true,
     parameters: passed,

@@ -71,6 +71,7 @@ function shortened(uri: string, ports: readonly number[]): string[] {
     (url) => (url.hostname = '127.0.0.1'),
     (url) => Object.assign(url, { hostname: '127.0.0.1', search: '' }),
     ...ports.map((port) => (url: URL) => Object.assign(url, { hostname: '127.0.0.1', port, search: '' })),
+    (url) => url.searchParams.set('options', url.searchParams.get('options')?.split(' ')[0] ?? ''),
     (url) => (url.username = ''),
     (url) => (url.password = ''),
     (url) => (url.pathname = ''),
@@ -131,6 +132,16 @@ test(`by default, no copy reaches production, its rows or its other servers (see
   for (const who of PEOPLE) {
     await run(who, `strata branches create ${who}-dev --parent ${firstParents[who]}`, `${who}-dev`);
     assert.deepEqual(copies[who], [`${who}-dev`]);
+  }
+  // Read-only copies of production, which have its password.
+  const replica = /ep-[a-z]+-[a-z]+-\d+/.exec(
+    (await team.run('admin', 'strata endpoints create main --read-only')).output,
+  )![0];
+  const past = `main --at ${await platform.psql('SELECT pg_current_wal_lsn()')}`;
+  for (const wanted of [replica, `${replica} --host 127.0.0.1`, `${replica} --pooled`, past, `${past} --pooled`]) {
+    const before = sessionCount;
+    await run(random.pick(['admin', 'maria'] as const), `strata connection-string ${wanted}`, 'no new branch');
+    assert(sessionCount > before, `the string of ${wanted} works`);
   }
   for (let index = 0; index < rounds(2, 12) * COMMANDS.length; index++) {
     const who = random.pick(PEOPLE);

@@ -64,6 +64,7 @@ export class PooledPostgres implements AsyncDisposable {
         ...(await readRoleLogin(admin, user, database)),
         ...(serverCount === undefined ? {} : { maxConnections: Math.ceil(serverCount / 0.6) }),
       }),
+      personalLogin: async () => undefined,
       shardState: () => Promise.reject(new Error('not sharded')),
       computeOf: async () => undefined,
       sendWal: async () => {},

@@ -1,10 +1,12 @@
 /*
  * Returns a TLS client to the proxy when its first packet is not meant for this Postgres.
  *
- * The proxy hands off a TLS client before it can read that packet (handoff.c). Two packets need the proxy:
+ * The proxy hands off a TLS client before it can read that packet (handoff.c). These packets need the proxy:
  *
  * - A cancel request. Its session can be on another compute, for example on another replica of the endpoint.
  * - A startup packet with a point in time (`neon_lsn:` or `neon_timestamp:`), which another compute serves.
+ * - A startup packet whose user name has a suffix for the proxy (api/access/login-names.ts). A suffix that only names this
+ *   endpoint is removed instead.
  *
  * The TLS state cannot leave this process, so the process becomes a tunnel and never starts a session. It sends this
  * on the handoff connection, and then copies decrypted bytes in both directions until the proxy closes the connection:
@@ -112,14 +114,49 @@ static bool packet_has(const char *text)
 	return memmem(from_client.bytes, (size_t)from_client.end, text, strlen(text)) != NULL;
 }
 
+/* Returns the user name in the client's startup packet, or NULL. The buffer's bytes after the packet are zeros. */
+static char *user_name(void)
+{
+	char *name = (char *)from_client.bytes + MIN_PACKET_BYTES, *end = (char *)from_client.bytes + from_client.end;
+	while (name < end && *name != '\0') {
+		char *value = name + strlen(name) + 1, *next = value + strlen(value) + 1;
+		if (next <= end && strcmp(name, "user") == 0)
+			return value;
+		name = next;
+	}
+	return NULL;
+}
+
+static void remove_own_endpoint(char *user)
+{
+	char *suffix = strrchr(user, '.');
+	if (suffix == NULL || !handoff_is_own_endpoint(suffix + 1))
+		return;
+	char *rest = suffix + strlen(suffix);
+	memmove(suffix, rest, (size_t)((char *)from_client.bytes + from_client.end - rest));
+	from_client.end -= (int)(rest - suffix);
+	uint32_t length = htonl((uint32_t)from_client.end);
+	memcpy(from_client.bytes, &length, sizeof length);
+}
+
 /*
- * Returns true if the client's first packet is a cancel request or seems to name a point in time. A text search is
- * enough: the proxy parses the packet properly, and after a false match relays the client back to this Postgres.
+ * Returns true if the client's first packet is a cancel request, or seems to have a point in time or a suffix for the
+ * proxy. A text search is enough: the proxy parses the packet properly, and after a false match relays the client back
+ * to this Postgres.
  */
 static bool is_for_proxy(void)
 {
-	return from_client.end >= MIN_PACKET_BYTES && (packet_word(LENGTH_BYTES) == CANCEL_REQUEST_CODE ||
-	                                               packet_has("neon_lsn:") || packet_has("neon_timestamp:"));
+	if (from_client.end < MIN_PACKET_BYTES)
+		return false;
+	if (packet_word(LENGTH_BYTES) == CANCEL_REQUEST_CODE || packet_has("neon_lsn:") || packet_has("neon_timestamp:"))
+		return true;
+	char *user = user_name();
+	if (user == NULL)
+		return false;
+	if (strstr(user, ".strata-") != NULL)
+		return true;
+	remove_own_endpoint(user);
+	return strstr(user, ".ep-") != NULL;
 }
 
 static bool send_whole(int proxy, const void *bytes, size_t length)

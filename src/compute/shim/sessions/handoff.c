@@ -276,7 +276,7 @@ void handoff_sleep(void)
 		leave_proxy();
 }
 
-static bool is_own_endpoint(const char *name)
+bool handoff_is_own_endpoint(const char *name)
 {
 	for (const char *id = endpoint; *id != '\0';) {
 		size_t length = strcspn(id, ",");
@@ -298,7 +298,7 @@ static const char *known_name(const char *argument, const char *before)
 	    (strncmp(argument, "endpoint=", 9) != 0 && strncmp(argument, "project=", 8) != 0))
 		return NULL;
 	const char *value = strchr(argument, '=') + 1;
-	if (!is_own_endpoint(value))
+	if (!handoff_is_own_endpoint(value))
 		return NULL;
 	snprintf(known, sizeof known, "%sstrata.endpoint=%.*s", before, (int)strcspn(endpoint, ","), endpoint);
 	return known;

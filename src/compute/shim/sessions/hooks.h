@@ -26,6 +26,8 @@ void handoff_sleep(void);
 void handoff_closed(int fd);
 /* Returns true if this backend's client was handed off, and has named no endpoint. */
 bool handoff_lacks_endpoint(void);
+/* Returns true if clients reach this compute under this endpoint ID. */
+bool handoff_is_own_endpoint(const char *name);
 
 /* --- tunnel.c --- */
 

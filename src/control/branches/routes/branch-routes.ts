@@ -22,7 +22,7 @@ import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
 import { lastLayouts, hasShardHistory, servingShards, shardByName } from '../../metadata/shard-layouts.ts';
-import { connectionDetails, defaultBranchId, pageOf, type PasswordOf } from '../../routes/answers.ts';
+import { connectionDetails, defaultBranchId, pageOf, type PasswordOf, unlessPersonal } from '../../routes/answers.ts';
 import { planBuildChange } from '../../upgrade/build-differences.ts';
 
 const BRANCHES_LIMIT = { default: 10_000, max: 10_000 };
@@ -88,7 +88,7 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
       ...sourceWarnings(context, created.branch),
       ...(upgraded && { upgrade: upgraded.upgrade }),
       endpoints: show.endpoints(created.endpoints),
-      ...show.catalog(created.branch.id, passwordOf),
+      ...show.catalog(created.branch.id, unlessPersonal(control, request, created.branch, passwordOf)),
       ...(endpoint && { connection_uris: connectionDetails(control, request, endpoint, passwordOf) }),
     };
   });

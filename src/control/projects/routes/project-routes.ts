@@ -14,7 +14,7 @@ import { rejectUnsupportedFields, projectCreateFields, projectUpdateFields } fro
 import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { ProjectRow } from '../../metadata/metadata.ts';
-import { connectionDetails, defaultBranchId, pageOf, remoteHostOf } from '../../routes/answers.ts';
+import { connectionDetails, defaultBranchId, pageOf, remoteHostOf, unlessPersonal } from '../../routes/answers.ts';
 
 const PROJECTS_LIMIT = { default: 10, max: 400 };
 
@@ -47,7 +47,10 @@ export function registerProjects({ serve, show, control }: ApiScope): void {
     return {
       project: shown(created.project),
       connection_uris: connectionDetails(control, request, created.endpoint, () => created.password),
-      ...show.catalog(created.branch.id, () => created.password),
+      ...show.catalog(
+        created.branch.id,
+        unlessPersonal(control, request, created.branch, () => created.password),
+      ),
       ...show.change(created),
       endpoints: show.endpoints([created.endpoint]),
     };
@@ -147,7 +150,7 @@ export function registerProjects({ serve, show, control }: ApiScope): void {
   });
 
   serve('GET /projects/:project/connection_uri', async (request) => {
-    const { branch_id, endpoint_id, database_name, role_name, pooled, host } = request.query;
+    const { branch_id, endpoint_id, database_name, role_name, pooled, host, shared } = request.query;
     const projectId = request.project.id;
     const { access } = request;
     const branchId = branch_id ?? (endpoint_id === undefined ? defaultBranchId(control, access, projectId) : undefined);
@@ -157,7 +160,12 @@ export function registerProjects({ serve, show, control }: ApiScope): void {
     await control.endpoints.catalogSync.refreshOrWake(control.branches.get(projectId, endpoint.branch_id));
     await providePassword(control, control.branches.get(projectId, endpoint.branch_id), role_name);
     control.knownPassword(endpoint.branch_id, role_name);
-    const options = { host, remoteHost: remoteHostOf(request), isPooled: pooled === 'true' };
+    const options = {
+      host,
+      remoteHost: remoteHostOf(request),
+      isPooled: pooled === 'true',
+      ...(shared !== 'true' && { access }),
+    };
     return { uri: control.connectionUri(endpoint, role_name, database_name, options) };
   });
 }
