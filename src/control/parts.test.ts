@@ -108,6 +108,7 @@ test('a transaction that throws is rolled back, including its nested transaction
     max_branches: null,
     branch_ttl_seconds: null,
     wal_timeline_id: null,
+    parent_key_id: null,
   };
   const key = { name: 'k', hash: 'h', created_at: 1, ...unused, ...terms, scope: 'all', project_id: null } as const;
   assert.throws(() =>

@@ -24,7 +24,7 @@ async function setUp(api: Api) {
   const { control, metadata } = api.world;
   const at = `/projects/${people.project}`;
   const reveal = async ({ branch }: Pick<Place, 'branch'>, by?: Caller) => {
-    const path = `${at}/branches/${branch}/roles/${OWNER}/reveal_password`;
+    const path = `${at}/branches/${branch}/roles/${OWNER}/reveal_password?shared=true`;
     return (await api.ok(200, 'GET', path, undefined, by?.headers))['password'];
   };
   /** Wakes the branch, and returns the roles that its Postgres has. */
@@ -246,11 +246,13 @@ test("an expired key loses its passwords except production's, but the end of a s
 
 test("a key that expires gets a personal login to production, which ends with it and leaves the role's password", async () => {
   await using api = new Api();
-  const { main, maintainer, loginOf, reveal, separate } = await setUp(api);
+  const { at, main, maintainer, loginOf, reveal, separate } = await setUp(api);
   const { control, metadata } = api.world;
   const key = callerOf(control.apiKeys.create('ci', 'all', null, { expires_at: api.world.nowMs + 1000 }));
   const [own, login] = [await reveal(main), await loginOf(main, key)];
   assert.deepEqual([login.holder, login.password === own, await login.works()], [`key-${key.keyId}`, false, true]);
+  const path = `${at}/branches/${main.branch}/roles/${OWNER}/reveal_password`;
+  await api.refused(409, ['shared=true'], 'GET', path, undefined, key.headers);
   assert.equal((await loginOf(main, maintainer)).password, own);
   assert.equal((await loginOf(await separate('dev'), key)).holder, undefined);
   const created = await api.ok(201, 'POST', '/projects', { project: { name: 'other' } }, key.headers);
@@ -289,6 +291,30 @@ test('the personal login of a user of single sign-on outlasts a session, and nev
   identities.reject(signIn('dba'));
   assert.deepEqual([await second.works(), await reveal(main), undecidedPasswords(metadata)], [false, own, []]);
   assert.equal((await loginOf(main, session(), '&shared=true')).password, own);
+});
+
+test('keys and sessions end with the key that created them, unless that is the key file or they replace it', async () => {
+  await using api = new Api();
+  const { reveal, separate } = await setUp(api);
+  const { control, metadata, nowMs } = api.world;
+  const create = async (by?: Caller, more = {}) => {
+    const { id, key } = await api.ok(200, 'POST', '/api_keys', { key_name: 'k', ...more }, by?.headers);
+    return callerOf({ ...metadata.byId('api_keys', Number(id))!, key: String(key) });
+  };
+  const rowOf = ({ keyId }: Caller) => metadata.byId('api_keys', keyId);
+  const parent = await create(undefined, { expires_at: new Date(nowMs + 3_600_000).toISOString() });
+  assert.equal(rowOf(parent)!.parent_key_id, null);
+  const session = callerOf(new Accounts(control).sessions.open(undefined, 'laptop', rowOf(parent)));
+  const [child, successor] = [await create(session), await create(parent)];
+  const [grandchild, ofSuccessor] = [await create(child), await create(successor)];
+  const all = [session, child, grandchild, successor, ofSuccessor];
+  for (const each of all) assert.equal(rowOf(each)!.expires_at, rowOf(parent)!.expires_at);
+  await reveal(await separate('dev'), grandchild);
+  const revoked = await api.ok(200, 'DELETE', `/api_keys/${parent.keyId}`, undefined, successor.headers);
+  assert.deepEqual(outcome(revoked), [[], [`dev ${OWNER}`]]);
+  assert.deepEqual(all.filter(rowOf), [successor, ofSuccessor]);
+  await api.ok(200, 'DELETE', `/api_keys/${successor.keyId}`);
+  assert.deepEqual(all.filter(rowOf), []);
 });
 
 test('the key in the data directory counts as having seen all passwords', async () => {

@@ -20,6 +20,7 @@ const optionalKeyFields = {
   project_id: text,
   /** The fields `expires_at` and `sandbox` are not in Neon's API. */
   expires_at: time,
+  parent_key_id: described(count, 'The key with which this key was created, and with which it ends'),
   wal_timeline_id: described(text, 'Present for a key that can only stream the WAL of this timeline'),
   sandbox: record(
     { branch_id: text, max_branches: count, branch_ttl_seconds: count },
@@ -38,7 +39,10 @@ const apiKeyCreated = record({ ...keyFields, key: text, created_by: text }, opti
 
 const apiKeyRevoked = record(
   { ...keyFields, last_used_from_addr: text, created_by: text, revoked: flag, ...withdrawalFields },
-  optionalKeyFields,
+  {
+    ...optionalKeyFields,
+    revoked_keys: described(list(record({ id: count, name: text })), 'The keys that ended with it'),
+  },
 );
 
 const sandbox = exactObject(

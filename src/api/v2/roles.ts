@@ -2,7 +2,7 @@
 import type { Static } from 'typebox';
 import { enumOf, list, object, record } from './json-schema.ts';
 import { operations } from './operations.ts';
-import { identifier, shortText } from './request-values.ts';
+import { flagText, identifier, shortText } from './request-values.ts';
 import type { RouteTable } from './route.ts';
 import { seenPassword } from './team/users.ts';
 import { flag, text, time, risk } from './values.ts';
@@ -45,6 +45,8 @@ export const roleRoutes = {
   'GET /projects/:project/branches/:branch/roles/:role/reveal_password': {
     action: 'branch.connect',
     operation: null,
+    /** A caller who gets personal logins to the branch must set `shared`. Not in Neon's API. */
+    query: object({ shared: flagText }),
     response: record({ password: text }),
   },
   'POST /projects/:project/branches/:branch/roles/:role/reset_password': {

@@ -89,6 +89,8 @@ export function apiKeysCommand(context: CliContext, ask: () => Ask = terminalAsk
       context.printError(
         `created key ${created.id}; it will not be shown again. To revoke it: strata api-keys revoke ${created.id}`,
       );
+      if (created.parent_key_id !== undefined)
+        context.printError(`note: the key ends when key ${created.parent_key_id} expires or is revoked`);
     });
   return new Command('api-keys')
     .description('list, create and revoke API keys')
@@ -108,8 +110,10 @@ function revokeCommand(context: CliContext, ask: () => Ask): Command {
       assertKeyId(id);
       const { api } = openPlatform(context, options);
       // If no API key has this ID, skip the confirmation prompt, and let the DELETE request report the error.
-      const key = !options.yes && (await api.request('GET /api_keys')).find((each) => String(each.id) === id);
-      if (key) await confirm(`Revoke key ${id} (${key.name}) permanently?`, [key.name, id], ask(), 'revoked');
+      const keys = options.yes ? [] : await api.request('GET /api_keys');
+      const key = keys.find((each) => String(each.id) === id);
+      const others = keys.some((each) => String(each.parent_key_id) === id) ? ', and the keys created with it,' : '';
+      if (key) await confirm(`Revoke key ${id} (${key.name})${others} permanently?`, [key.name, id], ask(), 'revoked');
       const names = await projectNames(api);
       const revoked = await api.request('DELETE /api_keys/:key', { key: id });
       const lines = describeWithdrawal(
@@ -117,7 +121,8 @@ function revokeCommand(context: CliContext, ask: () => Ask): Command {
         revoked,
         `strata api-keys rotate-passwords ${id}`,
       );
-      show(context, options, revoked, () => [`revoked key ${id} (${revoked.name})`, ...lines].join('\n'));
+      const ended = [revoked, ...(revoked.revoked_keys ?? [])].map((each) => `revoked key ${each.id} (${each.name})`);
+      show(context, options, revoked, () => [...ended, ...lines].join('\n'));
     });
 }
 

@@ -9,7 +9,7 @@
 import type { PersonalLogin } from '../../api/wake.ts';
 import { scramVerifier } from '../../postgres/auth/passwords.ts';
 import { keysOfPassword, maskKeys, parseVerifier } from '../../postgres/scram.ts';
-import { isSignIn } from '../core/api-keys.ts';
+import { lastingKeyOf } from '../core/api-keys.ts';
 import type { ControlContext } from '../core/context.ts';
 import { isProductionHome } from '../core/production.ts';
 import type { BranchRow, Metadata, RoleRow } from '../metadata/metadata.ts';
@@ -38,11 +38,12 @@ export class PersonalLogins {
   /** Returns the caller's name as a holder, or undefined if the caller gets the roles' own passwords on the branch. */
   holderOf({ key, user }: Access, branch: BranchRow): string | undefined {
     const { metadata } = this.#context;
-    const expires = key.expires_at !== null && !isSignIn(key);
+    const lasting = lastingKeyOf(metadata, key);
+    const expires = typeof lasting?.expires_at === 'number';
     if (!isProductionHome(branch) || !(expires || dependsOnProvider(metadata, key.user_id))) return undefined;
     if (metadata.byId('projects', branch.project_id)!.store_passwords === 0) return undefined;
     if (clusterVersionObstacle(metadata, LOGIN_NAMES_CLUSTER_VERSION) !== undefined) return undefined;
-    return isSignIn(key) ? `user-${user!.id.slice(0, USER_ID_LENGTH)}` : `key-${key.id}`;
+    return lasting === undefined ? `user-${user!.id.slice(0, USER_ID_LENGTH)}` : `key-${lasting.id}`;
   }
 
   /** Returns the holder's password for the role, and records that the caller has it. */
@@ -50,7 +51,7 @@ export class PersonalLogins {
     const { metadata, now } = this.#context;
     const grant = grantOf(metadata, holder, branch);
     recordGrant(metadata, access, branch, grant.name, now());
-    return this.#password(holder.startsWith('key') ? access.key.hash : access.user!.id, role, grant.number);
+    return this.#password(lastingKeyOf(metadata, access.key)?.hash ?? access.user!.id, role, grant.number);
   }
 
   /** Returns what the proxy needs to check the holder's password, or undefined if the holder may not connect now. */

@@ -14,7 +14,7 @@ import type { FastifyInstance, FastifyRequest } from 'fastify';
 import { decide } from '../../api/access/policy.ts';
 import type { SeenPassword } from '../../api/v2/team/users.ts';
 import { type Access, resourceOf } from './access.ts';
-import { isFileKey } from '../core/api-keys.ts';
+import { isFileKey, lastingKeyOf } from '../core/api-keys.ts';
 import type { ControlContext } from '../core/context.ts';
 import { PasswordTrace } from '../core/password-trace.ts';
 import type { BranchRow, Metadata, UserRow } from '../metadata/metadata.ts';
@@ -155,7 +155,8 @@ export function nameOfKey(id: number): string {
 }
 
 function unrecordedNames(metadata: Metadata, { key, user }: Access, verifier: string): string[] {
-  const names = [nameOfKey(key.id), ...(user === undefined ? [] : [user.name.toLowerCase()])];
+  const keyIds = new Set([key.id, lastingKeyOf(metadata, key)?.id ?? key.id]);
+  const names = [...[...keyIds].map(nameOfKey), ...(user === undefined ? [] : [user.name.toLowerCase()])];
   return names.filter((name) => !metadata.has(recordOf(name, verifier)));
 }
 

@@ -2,6 +2,9 @@
  * API keys. The metadata database stores a hash of each key, and the key itself is shown only when it is created. One
  * key is also stored for the CLI, in a file of the data directory with mode 0600.
  *
+ * A key that was created with another key, its *parent*, ends with that key. The key in the file and a person's session
+ * are no parents, because their end takes no access away.
+ *
  * Invariant: the key in the file is valid. A revoked key must leave the file, or the next start would register it
  * again.
  */
@@ -27,7 +30,13 @@ const LAST_USED_STEP_MS = 60_000;
  */
 export type KeyTerms = Pick<
   ApiKeyRow,
-  'user_id' | 'expires_at' | 'sandbox_branch_id' | 'max_branches' | 'branch_ttl_seconds' | 'wal_timeline_id'
+  | 'user_id'
+  | 'expires_at'
+  | 'sandbox_branch_id'
+  | 'max_branches'
+  | 'branch_ttl_seconds'
+  | 'wal_timeline_id'
+  | 'parent_key_id'
 >;
 
 const NO_TERMS: KeyTerms = {
@@ -37,6 +46,7 @@ const NO_TERMS: KeyTerms = {
   max_branches: null,
   branch_ttl_seconds: null,
   wal_timeline_id: null,
+  parent_key_id: null,
 };
 
 const keyWithHash = prepared((hash: Parameter<string>) =>
@@ -45,7 +55,7 @@ const keyWithHash = prepared((hash: Parameter<string>) =>
 
 /** Returns true for a key that is or was in the data directory. */
 export function isFileKey(key: ApiKeyRow): boolean {
-  return key.name === FILE_KEY_NAME && key.user_id === null;
+  return key.name === FILE_KEY_NAME && key.user_id === null && key.parent_key_id === null;
 }
 
 /** Returns true for the key of a browser or of a CLI login. */
@@ -53,9 +63,12 @@ export function isSessionKey({ name }: ApiKeyRow): boolean {
   return name === BROWSER_KEY_NAME || name.startsWith(CLI_KEY_PREFIX);
 }
 
-/** Returns true for a session whose owner can simply begin another, so that its end takes no access away. */
-export function isSignIn(key: ApiKeyRow): boolean {
-  return isSessionKey(key);
+/**
+ * Returns the key whose end takes the access of `key` away: the key itself, or the parent of a session. Returns
+ * undefined for a person's session, because the person can begin another.
+ */
+export function lastingKeyOf(metadata: Metadata, key: ApiKeyRow): ApiKeyRow | undefined {
+  return isSessionKey(key) ? metadata.byId('api_keys', key.parent_key_id) : key;
 }
 
 export class ApiKeys {
@@ -100,12 +113,32 @@ export class ApiKeys {
     return { ...this.#find(key)!, key };
   }
 
-  /** Revokes a key immediately. If it is the key in the key file, the file gets a new key. Throws `not-found`. */
+  /** Returns the terms that keep a new key from outliving the key `creator`, with which it is created. */
+  termsBelow(creator: ApiKeyRow | undefined, expiresAt: number | null): Pick<KeyTerms, 'parent_key_id' | 'expires_at'> {
+    const lasting = creator && lastingKeyOf(this.#metadata, creator);
+    const parent = lasting && isFileKey(lasting) ? undefined : lasting;
+    const endMs = Math.min(expiresAt ?? Infinity, parent?.expires_at ?? Infinity);
+    return { parent_key_id: parent?.id ?? null, expires_at: endMs === Infinity ? null : endMs };
+  }
+
+  /** Returns the keys that end with this key, at any depth, except the key `sparedId` and those that end with it. */
+  descendantsOf(id: number, sparedId?: number): ApiKeyRow[] {
+    const children = this.#metadata.all(db.selectFrom('api_keys').selectAll().where('parent_key_id', '=', id));
+    return children.flatMap((row) => (row.id === sparedId ? [] : [row, ...this.descendantsOf(row.id, sparedId)]));
+  }
+
+  /**
+   * Revokes a key immediately, and gives its remaining children to its parent. If it is the key in the key file, the
+   * file gets a new key. Throws `not-found`.
+   */
   revoke(id: number): ApiKeyRow {
     const row = this.#metadata.byId('api_keys', id);
     if (row === undefined) throw new StrataError('not-found', `API key ${id} does not exist`);
     const retained = this.#keyInFile();
     if (retained === undefined || hashApiKey(retained) === row.hash) this.#renewFile();
+    this.#metadata.run(
+      db.updateTable('api_keys').set({ parent_key_id: row.parent_key_id }).where('parent_key_id', '=', id),
+    );
     this.#metadata.run(db.deleteFrom('api_keys').where('id', '=', id));
     return row;
   }

@@ -832,4 +832,6 @@ export const MIGRATIONS: readonly string[] = [
   ) STRICT;
   ALTER TABLE api_keys ADD COLUMN wal_timeline_id TEXT;
   `,
+  // This migration adds the key with which a key was created. Earlier keys depend on no other key.
+  'ALTER TABLE api_keys ADD COLUMN parent_key_id INTEGER;',
 ];

@@ -166,6 +166,7 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
     max_branches: 'number | null',
     branch_ttl_seconds: 'number | null',
     wal_timeline_id: 'string | null',
+    parent_key_id: 'number | null',
   },
   users: {
     id: 'string',

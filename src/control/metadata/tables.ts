@@ -622,6 +622,8 @@ interface ApiKeysTable {
   readonly branch_ttl_seconds: number | null;
   /** For a WAL key: the timeline whose WAL it can stream. The API rejects such a key. */
   readonly wal_timeline_id: string | null;
+  /** The key with which this key ends (core/api-keys.ts). */
+  readonly parent_key_id: number | null;
 }
 
 interface UsersTable {

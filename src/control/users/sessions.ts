@@ -62,9 +62,10 @@ export class Sessions {
 
   /**
    * Starts a session by creating an API key for `user`. The session is for the CLI on `host`, or for a browser if
-   * `host` is omitted. If `user` is undefined, the key has no owner. Also deletes the keys of sessions that have ended.
+   * `host` is omitted. If `user` is undefined, the key has no owner. `creator` is the key that created the link or gave
+   * the approval. Also deletes the keys of sessions that have ended.
    */
-  open(user: UserRow | undefined, host?: string): ApiKeyRow & { readonly key: string } {
+  open(user: UserRow | undefined, host?: string, creator?: ApiKeyRow): ApiKeyRow & { readonly key: string } {
     const nowMs = this.#now();
     for (const row of this.#keys.list()) {
       const isBrowser = row.name === BROWSER_KEY_NAME;
@@ -72,9 +73,13 @@ export class Sessions {
       if (isSessionKey(row) && endMs < nowMs) this.#keys.revoke(row.id);
     }
     const name = host === undefined ? BROWSER_KEY_NAME : `${CLI_KEY_PREFIX}${host}`;
-    if (user === undefined && host === undefined) return this.#keys.create(name);
+    if (user === undefined && host === undefined)
+      return this.#keys.create(name, 'all', null, this.#keys.termsBelow(creator, null));
     const lifetimeMs = LIFETIMES_MS[host === undefined ? 'browser' : 'cli'][user?.subject ? 'sso' : 'invited'];
-    return this.#keys.create(name, 'all', null, { user_id: user?.id ?? null, expires_at: nowMs + lifetimeMs });
+    return this.#keys.create(name, 'all', null, {
+      user_id: user?.id ?? null,
+      ...this.#keys.termsBelow(creator, nowMs + lifetimeMs),
+    });
   }
 
   /** Creates a link that signs a browser in as the owner of `creator`, and returns its path. */
@@ -88,11 +93,11 @@ export class Sessions {
    * Redeems a single-use sign-in link, and returns the user that it signs in, if any. Throws `unauthorized` if the link
    * is already used, expired or unknown.
    */
-  useLink(code: string): UserRow | undefined {
+  useLink(code: string): { readonly user?: UserRow | undefined; readonly creator?: ApiKeyRow } {
     const creator = this.#links.get(code);
     this.#links.delete(code);
-    if (creator === null) return undefined;
-    if (creator !== undefined && this.#isValid(creator)) return this.#ownerOf(creator);
+    if (creator === null) return {};
+    if (creator !== undefined && this.#isValid(creator)) return { user: this.#ownerOf(creator), creator };
     const problem = 'this sign-in link was already used or has expired';
     throw new StrataError('unauthorized', `${problem}: run "strata console" to create a new one`);
   }
@@ -122,13 +127,16 @@ export class Sessions {
    * Completes a CLI login that has been approved, and returns its user and host. Returns undefined while it still waits
    * for approval. Throws `unauthorized` if the login is expired or unknown.
    */
-  finishLogin(deviceCode: string): { readonly user: UserRow | undefined; readonly host: string } | undefined {
+  finishLogin(
+    deviceCode: string,
+  ): { readonly user: UserRow | undefined; readonly host: string; readonly creator: ApiKeyRow } | undefined {
     const userCode = deviceCode.split('.')[0]!;
     const login = this.#logins.get(userCode);
     if (login?.deviceHash === hashOf(deviceCode)) {
       if (login.approver === undefined) return undefined;
       this.#logins.delete(userCode);
-      if (this.#isValid(login.approver)) return { user: this.#ownerOf(login.approver), host: login.host };
+      if (this.#isValid(login.approver))
+        return { user: this.#ownerOf(login.approver), host: login.host, creator: login.approver };
     }
     throw new StrataError(
       'unauthorized',

@@ -149,7 +149,8 @@ async function maintainerOf(own: World, fault: Fault = {}) {
   const { signIn, get } = browserFor({ roles }, own);
   provider.accounts.set('ada', { groups: ['staff', 'leads'] });
   assert.equal(await signIn(fault), 'signed in');
-  const reveal = (id: string) => get(`/projects/${project.id}/branches/${id}/roles/stratadb_owner/reveal_password`);
+  const reveal = (id: string) =>
+    get(`/projects/${project.id}/branches/${id}/roles/stratadb_owner/reveal_password?shared=true`);
   for (const { id } of [main, branch]) assert.equal((await reveal(id)).statusCode, 200);
   const { id: userId } = new Users(control.context.metadata, Date.now).get('ada');
   const { key: ci } = control.apiKeys.create('ci', 'all', null, { user_id: userId });

@@ -5,8 +5,8 @@
  *
  * - A cancel request. Its session can be on another compute, for example on another replica of the endpoint.
  * - A startup packet with a point in time (`neon_lsn:` or `neon_timestamp:`), which another compute serves.
- * - A startup packet whose user name has a suffix for the proxy (api/access/login-names.ts). A suffix that only names this
- *   endpoint is removed instead.
+ * - A startup packet whose user name has a suffix for the proxy (api/access/login-names.ts). A suffix that only names
+ *   this endpoint is removed instead.
  *
  * The TLS state cannot leave this process, so the process becomes a tunnel and never starts a session. It sends this
  * on the handoff connection, and then copies decrypted bytes in both directions until the proxy closes the connection:

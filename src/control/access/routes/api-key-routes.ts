@@ -72,14 +72,23 @@ export function registerApiKeys({ serve, control }: ApiScope): void {
         if (isFileKey(row)) recordAllPasswords(context.metadata, row.id);
         // A user who signs out has lost nothing.
         const isSignOut = row.id === access.key.id && isSessionKey(row);
-        const withdrawal = withdrawals.of(isSignOut ? [] : [{ name: nameOfKey(row.id) }], { access });
-        return { ...shown(keys.revoke(row.id)), created_by: ownerOf(row).id, revoked: true, ...withdrawal };
+        // A key that revokes its own parent replaces it, as in a rotation.
+        const below = keys.descendantsOf(row.id, access.key.id);
+        const holders = [...(isSignOut ? [] : [row]), ...below].map(({ id }) => ({ name: nameOfKey(id) }));
+        const withdrawal = withdrawals.of(holders, { access });
+        const others = below.length > 0 && { revoked_keys: below.map(({ id, name }) => ({ id, name })) };
+        for (const { id } of below) keys.revoke(id);
+        return { ...shown(keys.revoke(row.id)), created_by: ownerOf(row).id, revoked: true, ...withdrawal, ...others };
       }),
     );
   }
 
   serve('POST /projects/:project/branches/:branch/wal_keys', ({ branch, access }) => {
-    const terms = { user_id: access.key.user_id, wal_timeline_id: branch.timeline_id };
+    const terms = {
+      ...keys.termsBelow(access.key, null),
+      user_id: access.key.user_id,
+      wal_timeline_id: branch.timeline_id,
+    };
     const { key, ...row } = keys.create(`WAL of ${branch.name}`, 'metrics', branch.project_id, terms);
     const { last_used_from_addr: _unused, ...fields } = shown(row);
     return { ...fields, key, created_by: ownerOf(row).id };
@@ -118,10 +127,14 @@ export function isVisibleKey(key: ApiKeyRow, access: Access): boolean {
   return key.project_id !== null && access.mayOnProject('members.manage', key.project_id);
 }
 
-function termsOf({ branches, context }: Control, access: Access, body: BodyOf<'POST /api_keys'>): Partial<KeyTerms> {
+function termsOf(
+  { apiKeys, branches, context }: Control,
+  access: Access,
+  body: BodyOf<'POST /api_keys'>,
+): Partial<KeyTerms> {
   const { sandbox, project_id: projectId, scope = 'all' } = body;
   const expiresAt = expiryAt(body.expires_at, context.now())?.expires_at ?? null;
-  const terms = { user_id: access.key.user_id, expires_at: expiresAt };
+  const terms = { user_id: access.key.user_id, ...apiKeys.termsBelow(access.key, expiresAt) };
   if (sandbox === undefined && expiresAt === null) return terms;
   requireClusterVersion(context.metadata, LIMITS_CLUSTER_VERSION, 'limit an API key');
   if (sandbox === undefined) return terms;
@@ -145,6 +158,7 @@ function shapeOf(metadata: Metadata, row: ApiKeyRow): Omit<ApiKey, 'created_by'>
     ...(row.wal_timeline_id !== null && { wal_timeline_id: row.wal_timeline_id }),
     ...(row.project_id === null ? {} : { project_id: row.project_id }),
     ...(row.expires_at !== null && { expires_at: formatTimestampMs(row.expires_at) }),
+    ...(row.parent_key_id !== null && { parent_key_id: row.parent_key_id }),
     ...(row.sandbox_branch_id !== null && {
       sandbox: {
         branch_id: row.sandbox_branch_id,

@@ -65,11 +65,21 @@ export function registerCatalog({ serve, show, control }: ApiScope): void {
     return operationId === undefined ? reply.code(204).send() : roleChanged(role, operationId);
   });
 
-  serve('GET /projects/:project/branches/:branch/roles/:role/reveal_password', async ({ params, branch }) => {
-    await endpoints.catalogSync.refreshOrWake(branch);
-    await providePassword(control, branch, params.role);
-    return { password: control.knownPassword(branch.id, params.role) };
-  });
+  serve(
+    'GET /projects/:project/branches/:branch/roles/:role/reveal_password',
+    async ({ params, branch, query, access }) => {
+      if (query.shared !== 'true' && control.personalLogins.holderOf(access, branch) !== undefined) {
+        throw new StrataError(
+          'conflict',
+          `the password of role ${JSON.stringify(params.role)} on branch ${branch.name} would outlast your access: ` +
+            'get a personal login from connection_uri, or add shared=true if the password is for an application',
+        );
+      }
+      await endpoints.catalogSync.refreshOrWake(branch);
+      await providePassword(control, branch, params.role);
+      return { password: control.knownPassword(branch.id, params.role) };
+    },
+  );
 
   // An extension to Neon's API: with `database_name`, the response includes the connection string. For a project that
   // stores no passwords, no other route can provide it.

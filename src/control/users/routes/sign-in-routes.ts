@@ -18,7 +18,7 @@ import { StrataError } from '../../../base/errors.ts';
 import { recordSignIn } from '../../audit/request-audit.ts';
 import type { Control } from '../../control.ts';
 import type { ControlContext } from '../../core/context.ts';
-import type { UserRow } from '../../metadata/metadata.ts';
+import type { ApiKeyRow, UserRow } from '../../metadata/metadata.ts';
 import type { Accounts } from '../accounts.ts';
 import { claimProblems, readIdentity } from '../identity-claims.ts';
 import { type Attempt, OfflineAccessRejected } from '../identity-provider.ts';
@@ -39,7 +39,13 @@ const secret = { type: 'string' } as const;
 const host = { type: 'string', pattern: '^[\\w.-]{1,64}$', description: 'a host name' } as const;
 
 type Via = 'invitation' | 'oidc' | 'link' | 'cli';
-type OpenSession = (request: FastifyRequest, via: Via, user: UserRow | undefined, host?: string) => Session;
+type OpenSession = (
+  request: FastifyRequest,
+  via: Via,
+  user: UserRow | undefined,
+  host?: string,
+  creator?: ApiKeyRow,
+) => Session;
 
 interface StoredAttempt extends Attempt {
   readonly invitation?: string | undefined;
@@ -51,9 +57,9 @@ interface StoredAttempt extends Attempt {
 export function registerSignIn(server: FastifyInstance, { context }: Control, accounts: Accounts): void {
   const { metadata } = context;
   const { sessions, invitations, identities, config } = accounts;
-  const open: OpenSession = (request, via, user, hostName) =>
+  const open: OpenSession = (request, via, user, hostName, creator) =>
     metadata.transaction(() => {
-      const { id, key, name } = sessions.open(user, hostName);
+      const { id, key, name } = sessions.open(user, hostName, creator);
       recordSignIn(context.audit, request, { key: { id, name }, user, via });
       return { id, key };
     });
@@ -74,7 +80,10 @@ export function registerSignIn(server: FastifyInstance, { context }: Control, ac
     });
 
     const withCode = object({ code: secret, host }, ['code']);
-    post(routes, '/console/sign-in', withCode, ({ code }, request) => open(request, 'link', sessions.useLink(code)));
+    post(routes, '/console/sign-in', withCode, ({ code }, request) => {
+      const { user, creator } = sessions.useLink(code);
+      return open(request, 'link', user, undefined, creator);
+    });
     post(routes, '/console/invitation', withCode, ({ code }) => ({ name: invitations.userOf(code).name }));
     post(routes, '/console/invitation/accept', withCode, (body, request) =>
       metadata.transaction(() => {
@@ -90,7 +99,7 @@ export function registerSignIn(server: FastifyInstance, { context }: Control, ac
     });
     post(routes, '/console/login/poll', object({ device_code: secret }, ['device_code']), (body, request) => {
       const login = sessions.finishLogin(body.device_code);
-      return login === undefined ? {} : open(request, 'cli', login.user, login.host);
+      return login === undefined ? {} : open(request, 'cli', login.user, login.host, login.creator);
     });
 
     registerSingleSignOn(routes, context, accounts, open);
