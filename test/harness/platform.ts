@@ -470,13 +470,13 @@ export async function waitUntil(
   what: string,
   timeoutMs = 30_000,
 ): Promise<void> {
-  const deadline = Date.now() + timeoutMs;
+  const startMs = Date.now();
   for (;;) {
     const askedAtMs = Date.now();
     if (await condition()) return;
-    if (Date.now() > deadline) throw new Error(`waited ${timeoutMs} ms in vain until ${what}`);
-    // Sleep twice as long as the check took, so that polling uses at most a third of a CPU and does not starve the
-    // processes under test.
-    await sleep(Math.max(20, 2 * (Date.now() - askedAtMs)));
+    const waitedMs = Date.now() - startMs;
+    if (waitedMs > timeoutMs) throw new Error(`waited ${timeoutMs} ms in vain until ${what}`);
+    // Polling must not starve the processes under test: it uses at most a third of a CPU, and less in a long wait.
+    await sleep(Math.max(20, 2 * (Date.now() - askedAtMs), Math.min(waitedMs / 10, 250)));
   }
 }
