@@ -37,7 +37,7 @@ export interface BoundObjects {
   readonly tables: readonly (TableName & { readonly oid: number })[];
   /** The tables and materialized views that are now in an excluded schema, table or extension. */
   readonly members: readonly number[];
-  /** The materialized views that can have excluded rows, because they have read a parent of an excluded table. */
+  /** The materialized views that can have excluded rows, because they may have read an excluded table. */
   readonly views?: readonly number[];
 }
 

@@ -98,6 +98,36 @@ test('a materialized view that has read an ancestor of an excluded table is left
   assert.equal(await viewsAfter('ALTER TABLE cards NO INHERIT middle, NO INHERIT other'), 'fine plain');
 });
 
+test('a materialized view that can read an excluded table through a text is left out', async () => {
+  const sql = (name: string, body: string) => `CREATE FUNCTION ${name}() RETURNS text LANGUAGE sql AS $$ ${body} $$`;
+  const plpgsql = (name: string, body: string) =>
+    `CREATE FUNCTION ${name}() RETURNS text LANGUAGE plpgsql AS $$ DECLARE r text; BEGIN ${body}; RETURN r; END $$`;
+  const views = {
+    ...{ direct: 'f_direct()', nested: 'f_nested()', quoted: 'f_quoted()', dynamic: 'f_dynamic()' },
+    ...{ xml: `query_to_xml('TABLE public.cards', true, true, '')::text`, fine: 'f_fine()', late: 'f_late()' },
+  };
+  await using followed = await follow(
+    'texts',
+    `${SETUP}; ${table('vault."odd name"', 'secret')}; CREATE VIEW café AS TABLE logs_1;
+    ${sql('f_direct', 'SELECT max(v) FROM public.CARDS')}; ${sql('f_inner', 'TABLE public.café')};
+    ${plpgsql('f_nested', 'r := public.f_inner()')}; ${sql('f_quoted', 'TABLE vault."odd name"')};
+    ${plpgsql('f_dynamic', `EXECUTE 'TABLE public.car' || 'ds' INTO r`)};
+    ${plpgsql('f_fine', 'SELECT v INTO r FROM public.orders')}; ${sql('f_late', 'TABLE public.orders')};
+    ${Object.entries(views)
+      .map(([name, call]) => `CREATE MATERIALIZED VIEW ${name} AS SELECT ${call} AS v`)
+      .join(';')}`,
+  );
+  const viewsAfter = async (change: string) => {
+    await tablesAfter(followed, change);
+    return followed.inTarget(`SELECT string_agg(matviewname, ' ' ORDER BY matviewname) FROM pg_matviews`);
+  };
+  const replaceLate = (body: string) => sql('f_late', body).replace('CREATE', 'CREATE OR REPLACE');
+  assert.equal(await viewsAfter('SELECT'), 'fine late');
+  assert.equal(await followed.inTarget('TABLE fine'), 'open');
+  assert.equal(await viewsAfter(`${replaceLate('TABLE vault.keys')}; REFRESH MATERIALIZED VIEW late`), 'fine');
+  assert.equal(await viewsAfter(replaceLate('TABLE public.orders')), 'fine');
+});
+
 test('rows that an excluded table gets under the name of a followed table are neither applied nor spooled', async () => {
   await using followed = await follow('swapped', `${SETUP}; ${table('items', 'open')}`);
   await followed.stop();

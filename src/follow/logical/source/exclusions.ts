@@ -9,7 +9,7 @@ import { StrataError } from '../../../base/errors.ts';
 import { list } from '../../../pg-tools/schema/catalog.ts';
 import type { SchemaObject } from '../../../pg-tools/schema/objects.ts';
 import { arrayLiteral } from '../../../postgres/sql-text.ts';
-import { inheritingViewsQuery, isExcludedSchema, isExcludedTable, isNamedTable, oidsOf, withScope } from './scope.ts';
+import { exposingViewsQuery, isExcludedSchema, isExcludedTable, isNamedTable, oidsOf, withScope } from './scope.ts';
 import { ask } from './sessions.ts';
 import { precedes, xminOf } from './visibility.ts';
 
@@ -49,7 +49,7 @@ export async function bind(client: Client, given: FollowExclusions, system: stri
       ) SELECT ${list('SELECT oid::int8, nspname AS name FROM schemas ORDER BY 1')} AS schemas,
         ${list('SELECT oid, schema, name FROM tables WHERE NOT is_member ORDER BY 1')} AS tables,
         ARRAY(SELECT oid::oid FROM tables WHERE is_member ORDER BY 1) AS members,
-        ARRAY(SELECT oid FROM (${inheritingViewsQuery(exclusions)}) AS v ORDER BY 1) AS views`,
+        ARRAY(SELECT oid FROM (${exposingViewsQuery(exclusions)}) AS v ORDER BY 1) AS views`,
   );
   const bound = {
     database,
