@@ -33,8 +33,8 @@ const SYNTAX_HINT = 'check the indentation, and put a value that has a colon, a 
 
 /** The number of YAML nodes above the entry of a column. */
 const COLUMN_DEPTH = 10;
-/** Matches the comments with which the drafts of earlier releases marked a rule that copies doubtful originals. */
-const DOUBTED_COPY = /^\s*REVIEW \(.*?\): .*(\bkept\b|\bcopied\b|"keep"|only the day)/;
+/** Matches a rule's word and comment, if a draft before release 0.20.0 has marked it as a doubtful copy. */
+const DOUBTED_COPY = /^keep#\s*REVIEW.*(kept|joined)|^(scramble)?#\s*REVIEW.*(: kept|"keep"|only the day)/;
 
 export class RulesFile {
   readonly path: string;
@@ -125,7 +125,8 @@ export class RulesFile {
       // YAML reads a name without a value as null, which must not count as the rule `null`.
       Pair: (_, pair, path) => {
         const rule = (pair.value ??= '');
-        const isDoubted = path.length === COLUMN_DEPTH && isNode(rule) && DOUBTED_COPY.test(rule.comment ?? '');
+        if (path.length !== COLUMN_DEPTH || !isNode(rule)) return;
+        const isDoubted = DOUBTED_COPY.test(`${isScalar(rule) ? String(rule.value) : ''}#${rule.comment}`);
         if (isDoubted && !(isMap(rule) && rule.has(REVIEW))) pair.value = this.#yaml.createNode({ [REVIEW]: rule });
       },
     });

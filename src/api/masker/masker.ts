@@ -2,6 +2,7 @@
  * The agent's interface for masked branches. Errors have the code `conflict` if the rules or the source must change.
  * No error contains a value of a masked column.
  */
+import type { Range } from '../../base/ranges.ts';
 import type { ClusterCatalog, ComputeSpec } from '../control.ts';
 import type { RowComparison } from '../row-comparison.ts';
 import type { MaskRule, MaskRules, MaskVersion } from '../masks/rules.ts';
@@ -161,6 +162,8 @@ export interface MaskInspection extends Pick<MaskJob, 'rules' | 'secret' | 'atMs
   readonly trial?: { readonly withSearches: boolean; readonly stepMs: number; readonly isMasked?: boolean };
   /** Searches only the kept columns for masked values, for at most this time. It writes nothing. */
   readonly searchMs?: number;
+  /** Limits that search to what a refresh copies: the written blocks of each file, by its `fileKey`. */
+  readonly changedBlocks?: Readonly<Record<string, readonly Range[]>> | undefined;
   /** Asks for `replaced`, given the last copy or refresh. */
   readonly earlier?: Pick<MaskJob, 'previousRules' | 'reviewedTables'> | undefined;
   /** Asks for a preview, instead of the description of the tables. */

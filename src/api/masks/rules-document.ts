@@ -36,7 +36,7 @@ export class RulesError extends StrataError {
   }
 }
 
-/** `{REVIEW: RULE}` marks the drafted rule of a column, which copies originals that may be personal. */
+/** `{REVIEW: RULE}` marks the drafted rule of a column, which can show personal data. */
 export const REVIEW = 'REVIEW';
 
 const SHIFT_DAYS_MAX = 36_500;
@@ -74,7 +74,7 @@ export function parseRules(document: unknown, onBadRule?: OnBadRule): MaskRules 
   };
 }
 
-/** Returns the rules of a valid document that are marked for review, and can copy something of the originals. */
+/** Returns the rules of a valid document that are marked for review, and need it. */
 export function unreviewedRules(document: RulesDocument) {
   return entriesOf(document['databases'], []).flatMap(([database, fields]) =>
     entriesOf(fieldsOf(fields, [], DATABASE_KEYS)['tables'], []).flatMap(([key, columns]) => {
@@ -82,9 +82,14 @@ export function unreviewedRules(document: RulesDocument) {
       return Object.entries(isMapping(columns) ? columns : {})
         .filter(([, written]) => isMarked(written))
         .map(([column, written]) => ({ database, schema, table, column, rule: parseRule(withoutMark(written), []) }))
-        .filter(({ rule }) => copiesOriginals(rule));
+        .filter(({ rule }) => needsReview(rule));
     }),
   );
+}
+
+/** Returns true if a mark on this rule counts. `hash` turns telephone numbers into those of strangers. */
+export function needsReview(rule: MaskRule): boolean {
+  return copiesOriginals(rule) || rule.kind === 'hash';
 }
 
 /** `scramble` copies the keys and booleans of documents. */

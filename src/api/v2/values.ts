@@ -28,6 +28,7 @@ export const errorResponse = record(
   { request_id: text, code: text, message: text },
   {
     risks: described(list(risk), 'To accept a risk, set the body field of its name to true, or to a list of subjects'),
+    restriction_warnings: described(list(text), 'The branches that the request has restricted before it failed'),
   },
 );
 export type ErrorResponse = Static<typeof errorResponse>;

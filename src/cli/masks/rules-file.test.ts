@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseRules } from '../../api/masks/rules-document.ts';
+import { parseRules, unreviewedRules } from '../../api/masks/rules-document.ts';
 import type { SuggestedTable } from '../../api/v2/masks/masks.ts';
 import { draftRules } from '../../api/client/rules-draft.ts';
 import { RulesFile } from '../../api/client/rules-file.ts';
@@ -118,4 +118,18 @@ test('all rules that cannot be read are reported at once, or skipped for a check
     ['name', 'born'].map((column) => file.isOfBadRule({ ...problem, column })),
     [true, false],
   );
+});
+
+test('the comment of an earlier draft marks a doubtful copy, but no mask and no rule that the user has chosen', () => {
+  const text = lines(
+    'ward: keep # REVIEW (text): kept, because the schema lists its values; mask it if they describe a person',
+    'code: keep # REVIEW (text): seems to be joined with a.b, whose rule may not fit; give both the same rule',
+    'data: scramble # REVIEW (jsonb): unknown keys are copied, as are paths with "keep"; use null for those',
+    'day: {sql: day} # REVIEW (date): a partition key, so only the day is removed',
+    'level: hash # REVIEW (integer): kept, because a small number is usually a state',
+    'team: keep # REVIEW (text): masked, but perhaps a code; keep it if the application defines all of its values',
+    'value: scramble # REVIEW (text): settings: switches are kept, and other values are masked',
+  );
+  const marked = unreviewedRules(read(text).document).map(({ column }) => column);
+  assert.deepEqual(marked, ['ward', 'code', 'data', 'day']);
 });

@@ -3,6 +3,7 @@ import { test } from 'node:test';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { addBranch, addUser, callerOf } from '../../../test/harness/team.ts';
 import type { MaskInspection } from '../../api/masker/masker.ts';
+import { StrataError } from '../../base/errors.ts';
 import { MIGRATIONS } from '../metadata/migrations.ts';
 import { emptyDatabase } from '../metadata/postgres-schema.ts';
 import { openRowsAdvice } from './restricting.ts';
@@ -103,11 +104,22 @@ test('masking leaves its source open if the rules are rejected, or a sandbox key
   masker.inspect = inspect;
   masker.findings = { warnings: [{ kind: 'exposed', ...place, message: 'is exposed' }] };
   await api.refused(409, ['accept_exposed'], 'POST', `${at}/branch_anonymized`, { start_anonymization: true });
-  masker.findings = {};
+  masker.findings = { warnings: [] };
   await api.ok(200, 'POST', '/api_keys', { key_name: 'ci', project_id: project, sandbox: { branch_id: main } });
   await api.refused(409, ['accept_lockout', 'uses branch main'], 'POST', `${at}/masked_branches`, body);
   assert.deepEqual(restricted(main), [0]);
   await api.ok(201, 'POST', `${at}/masked_branches`, { ...body, accept_lockout: true });
+  assert.deepEqual(restricted(main), [1]);
+});
+
+test('a masked copy that fails after its trial says that its source stays restricted', async () => {
+  await using api = new Api();
+  const { main, at, restricted } = await setUp(api);
+  api.world.masker.onStep = () => {
+    throw new StrataError('conflict', 'a late row violates a check');
+  };
+  const failed = await api.ok(409, 'POST', `${at}/masked_branches`, { rules: { databases: {} } });
+  assert.match(String(failed['restriction_warnings']), /branch main is now restricted/);
   assert.deepEqual(restricted(main), [1]);
 });
 

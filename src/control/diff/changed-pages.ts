@@ -81,6 +81,14 @@ export async function findChangedPages(storage: Storage, points: readonly Branch
   }
 }
 
+/** Returns the blocks of each file that a timeline has written since `sinceLsn`, in at most `rangesMax` ranges. */
+export async function writtenBlocks(storage: Storage, point: BranchPoint, sinceLsn: Lsn, rangesMax: number) {
+  const files = point.lsn === sinceLsn ? [] : await changedFiles(storage, point, sinceLsn);
+  return Object.fromEntries(
+    files.map(({ fork, ranges }) => [fileKey(fork.db, fork.rel), joinRanges(ranges, rangesMax)]),
+  );
+}
+
 async function changedFiles(storage: Storage, point: BranchPoint, commonLsn: Lsn): Promise<ChangedFile[]> {
   const { timelineId, lsn } = point;
   // Search for changed pages from the start of the oldest transaction that was open when the branches diverged. Such a

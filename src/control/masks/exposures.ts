@@ -11,11 +11,12 @@ import type { MaskRules } from '../../api/masks/rules.ts';
 import type { MaskWarning } from '../../api/v2/masks/masks.ts';
 import { exposureRisks, rejectProblems, subjectOf } from '../../api/v2/masks/problems.ts';
 import { quoteForShell } from '../../base/format.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
 import { type Consent, requireAccepted } from '../core/consent.ts';
 import { flatRules, type ProposedRule } from '../merge/request-records.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { keptKeys, NO_RULES, searchExposed } from './inspection.ts';
-import { lostBlanks, lostMasks } from './lost-masks.ts';
+import { keepsAnyWord, lostBlanks, lostMasks } from './lost-masks.ts';
 import {
   type AcceptedExposures,
   maskedBranches,
@@ -30,6 +31,8 @@ export interface Publication {
   /** True if a caller has sent the rules. `unreviewed` then has those that its file marks for review. */
   readonly isGiven: boolean;
   readonly unreviewed?: readonly ProposedRule[] | undefined;
+  /** The state of the source up to which the branch has been searched with these rules, if only changes follow. */
+  readonly searchedLsn?: Lsn | undefined;
   /** Absent before the branch is created. */
   readonly branch?: BranchRow;
   readonly consent: Consent;
@@ -46,7 +49,7 @@ export const REPLACED: Risk = {
 export async function requireSafe(
   parts: MaskParts,
   state: SourceState,
-  { rules, isGiven, unreviewed = [], branch, consent }: Publication,
+  { rules, isGiven, unreviewed = [], searchedLsn, branch, consent }: Publication,
 ): Promise<AcceptedExposures> {
   const { metadata } = parts.context;
   const [review, stored] = branch ? [storedReview(metadata, branch.id), storedRules(metadata, branch.id)] : [];
@@ -54,10 +57,13 @@ export async function requireSafe(
   const isOtherSource = review === undefined ? branch?.state === 'ready' : review.lineage !== lineage;
   const isComparable = review !== undefined && stored !== undefined && !isOtherSource;
   const earlier = isComparable ? { previousRules: stored, reviewedTables: review.tables } : undefined;
-  const { problems, tables, warnings = [], replaced = [] } = await searchExposed(parts, state, rules, isGiven, earlier);
+  // An acceptance concerns the whole column.
+  const isAccepting = isAccepted(consent.acceptance, REPLACED) || consent.acceptance.accept_exposed !== undefined;
+  const sinceLsn = isComparable && !isAccepting ? searchedLsn : undefined;
+  const { problems, tables, warnings, replaced = [] } = await searchExposed(parts, state, rules, earlier, sinceLsn);
   rejectProblems([...problems, ...(isGiven ? keptKeys(rules, tables) : [])]);
 
-  const found = [...warnings, ...unreviewedWarnings(unreviewed)];
+  const found = [...warnings, ...doubtfulRules(rules, unreviewed)];
   const isSettled = settledTest(metadata, branch?.id, rules);
   // An acceptance does not pass to another column that takes the name.
   const open = found.filter((each) => !isSettled(each) || replaced.some((it) => subjectOf(it) === subjectOf(each)));
@@ -73,6 +79,10 @@ export async function requireSafe(
       message: `the rules can show more of ${subject}: ${change}`,
     })),
     ...exposureRisks(open),
+    // What was not searched is not known to be clean.
+    ...warnings
+      .filter(({ kind }) => kind === 'incomplete')
+      .map((each) => ({ name: 'accept_exposed' as const, subject: subjectOf(each), message: each.message })),
   ];
   requireAccepted(risks, consent);
   return acceptancesOf(open, rules);
@@ -89,12 +99,23 @@ export function unsearchedAdvice(metadata: Metadata): string[] {
   });
 }
 
-export function unreviewedWarnings(unreviewed: readonly ProposedRule[]): MaskWarning[] {
-  return unreviewed.map(({ database, schema, table, column }) => {
-    const problem = `column ${schema}.${table}.${column} of database ${database} may copy personal data`;
-    const hint = 'review its rule, and replace {REVIEW: RULE} with the rule that you want';
-    return { kind: 'unreviewed', database, schema, table, column, message: `${problem}: ${hint}` };
-  });
+/**
+ * Warns of the rules that are marked for review, and of those that keep any word. The latter count as `exposed`, so
+ * that they need acceptance even if they are already in force.
+ */
+export function doubtfulRules(rules: MaskRules, unreviewed: readonly ProposedRule[]): MaskWarning[] {
+  const warning = (kind: MaskWarning['kind'], { database, schema, table, column }: ProposedRule, text: string) => {
+    const message = `column ${schema}.${table}.${column} of database ${database} ${text}`;
+    return { kind, database, schema, table, column, message };
+  };
+  const review = 'may show personal data: review its rule, and replace {REVIEW: RULE} with the rule that you want';
+  const list =
+    'keeps any value that looks like a code, as a name can: ' +
+    'delete its rule and run "strata masks suggest --file FILE", which lists the codes';
+  return [
+    ...unreviewed.map((each) => warning('unreviewed', each, review)),
+    ...flatRules(rules).flatMap((each) => (each.rule && keepsAnyWord(each.rule) ? warning('exposed', each, list) : [])),
+  ];
 }
 
 /** Marks the warnings that the request accepts, or that one of these masked branches has accepted for the same rule. */

@@ -4,7 +4,7 @@
 import { randomUUID } from 'node:crypto';
 import type { InspectedSource, InspectedTable, MaskInspection, MaskJob } from '../../api/masker/masker.ts';
 import { rejectProblems } from '../../api/v2/masks/problems.ts';
-import { copiesOriginals, joinName, parseRule, REVIEW, splitName } from '../../api/masks/rules-document.ts';
+import { joinName, needsReview, parseRule, REVIEW, splitName } from '../../api/masks/rules-document.ts';
 import type { MaskRules } from '../../api/masks/rules.ts';
 import { byImportance } from '../../api/masks/suggestions.ts';
 import type {
@@ -16,7 +16,8 @@ import type {
   SuggestedColumn,
 } from '../../api/v2/masks/masks.ts';
 import { StrataError } from '../../base/errors.ts';
-import { formatLsn } from '../../postgres/lsn.ts';
+import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
+import { writtenBlocks } from '../diff/changed-pages.ts';
 import {
   headOfSource,
   type Masked,
@@ -33,8 +34,9 @@ const SHOWN_LENGTH_MAX = 200;
 const PREVIEW_ROW_COUNT = 10;
 /** The time for each step of a check, and for the trial before a copy. */
 const [CHECK_STEP_MS, TRIAL_MS] = [15_000, 10_000];
-/** New rules are searched longer than in a check, so that a slower run does not miss what a check has found. */
-const NEW_RULES_SEARCH_MS = 4 * CHECK_STEP_MS;
+/** The search before a copy or refresh must finish. It reads less than a copy, so only a stuck one takes this long. */
+const SEARCH_MS = 600_000;
+const CHANGED_RANGES_MAX = 1000;
 /** A check reveals no masked value. With a fixed secret, it has the same result each time. */
 const CHECK_SECRET = 'the secret with which rules are checked';
 
@@ -78,23 +80,32 @@ export async function tryRules(parts: MaskParts, state: SourceState, rules: Mask
   );
   const trial = { withSearches: true, stepMs: CHECK_STEP_MS, isMasked };
   const found = await inspect(parts, state, { rules, secret: CHECK_SECRET, trial });
-  const untried = rules.databases.map(({ name: database }): MaskWarning => {
-    const message = `database ${database} was not tried on a sample: finish the upgrade of the cluster`;
-    return { kind: 'incomplete', database, message };
-  });
-  return { problems: [...found.problems, ...keptKeys(rules, found.tables)], warnings: found.warnings ?? untried };
+  const warnings = found.warnings ?? unsampled(rules);
+  return { problems: [...found.problems, ...keptKeys(rules, found.tables)], warnings };
 }
 
-/** Describes the source, and searches its kept columns as a check does. */
-export function searchExposed(
+/** Stands for the warnings of an agent of an earlier release, which has ignored the request. */
+function unsampled({ databases }: MaskRules): MaskWarning[] {
+  return databases.map(({ name: database }) => {
+    const message = `database ${database} was not checked on a sample: finish the upgrade of the cluster`;
+    return { kind: 'incomplete', database, message };
+  });
+}
+
+/** Describes the source, and searches its kept columns as a check does, or only what was written after `sinceLsn`. */
+export async function searchExposed(
   parts: MaskParts,
   state: SourceState,
   rules: MaskRules,
-  isNew: boolean,
   earlier?: MaskInspection['earlier'],
-): Promise<InspectedSource> {
-  const searchMs = isNew ? NEW_RULES_SEARCH_MS : CHECK_STEP_MS;
-  return inspect(parts, state, { rules, secret: CHECK_SECRET, atMs: state.atMs, searchMs, earlier });
+  sinceLsn?: Lsn,
+) {
+  const { storage } = parts.context;
+  const changedBlocks =
+    sinceLsn === undefined ? undefined : await writtenBlocks(storage, state, sinceLsn, CHANGED_RANGES_MAX);
+  const request = { rules, secret: CHECK_SECRET, atMs: state.atMs, searchMs: SEARCH_MS, earlier, changedBlocks };
+  const found = await inspect(parts, state, request);
+  return { ...found, warnings: found.warnings ?? unsampled(rules) };
 }
 
 export async function previewOf(
@@ -130,7 +141,7 @@ export async function suggestions(parts: MaskParts, state: SourceState, rules: M
     ...{ ...place, column: name, risk: risk!, reason: doubt! },
   }));
   const marked = (column: SuggestedColumn): SuggestedColumn =>
-    column.risk === 'exposure' && copiesOriginals(parseRule(column.rule, []))
+    column.risk === 'exposure' && needsReview(parseRule(column.rule, []))
       ? { ...column, rule: { [REVIEW]: column.rule } }
       : column;
   return { tables: tables.map((table) => ({ ...table, columns: table.columns.map(marked) })), decisions };

@@ -16,6 +16,11 @@ import { flatRules } from '../merge/request-records.ts';
 
 const OPTIONS = { largeObjects: 'large_objects', comments: 'comments', defaults: 'defaults' } as const;
 
+/** Matches the patterns for codes, lists of codes and languages that the drafts of releases before 0.20.0 had. */
+const ANY_WORD = /~ '\^[^']*(\[(a-z|A-Z|A-Za-z)\]\[[^\]]+\](\*|\{0,30\})|- :\[a-z_\.\]\+|\[_-\]\[A-Za-z0-9\]\{2,4\})/;
+/** Matches the conditions with which a draft lists its codes, or their digests. */
+const LISTED_CODES = /^(\S+ ~\* '[^']*' AND )?\S+ IN \('[^']*'(, '[^']*')*\)$/;
+
 export interface LostMask {
   /** The column, the table, or the database and its option. */
   readonly subject: string;
@@ -59,6 +64,11 @@ export function lostBlanks(tables: readonly ReviewedTable[], given: MaskRules): 
     .map((each) => ({ subject: subjectOf(each), change: `from an earlier mask to ${each.rule!.kind}` }));
 }
 
+/** Returns true if a rule keeps whatever has the form of a code, such as `maria_lopez`. */
+export function keepsAnyWord(rule: MaskRule): boolean {
+  return rule.kind === 'cases' && rule.cases.some((each) => each.rule.kind === 'keep' && ANY_WORD.test(each.when));
+}
+
 function ofTable(table: string, before: TableRules | undefined, after: TableRules): LostMask[] {
   if (before === undefined || after.isEmpty === true) return [];
   if (before.isEmpty === true) {
@@ -80,6 +90,12 @@ function isWeaker(rule: MaskRule, old: MaskRule): boolean {
   }
   // A shifted date is near the original.
   if (rule.kind === 'shift') return old.kind === 'null' || old.kind === 'constant';
+  // Replacing a pattern with a list of codes is the correction that Strata asks for.
+  if (rule.kind === 'cases' && old.kind === 'cases' && keepsAnyWord(old) && !canReveal(rule.otherwise)) {
+    return !rule.cases.every(
+      (each) => LISTED_CODES.test(each.when) || old.cases.some((it) => isDeepStrictEqual(it, each)),
+    );
+  }
   if (!isDocumentRule(rule) || !isDocumentRule(old) || rule.kind !== old.kind) return canReveal(rule);
   const [kept, keptBefore] = [pathsOf(rule, true), pathsOf(old, true)];
   if (rule.others === 'remove' && kept.length === 0) return false;

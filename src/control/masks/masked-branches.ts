@@ -296,18 +296,17 @@ export class MaskedBranches {
     const base = { timelineId: mask.source_timeline_id!, lsn: mask.source_lsn! };
     const hasSameRules = JSON.stringify(rules) === JSON.stringify(previousRules);
     let reason = branch.state === 'init' ? undefined : await this.#copyReason(masked, options, state, rules);
+    const isIncremental = branch.state !== 'init' && reason === undefined && hasSameRules;
     const isCurrent =
-      branch.state !== 'init' &&
-      reason === undefined &&
-      hasSameRules &&
+      isIncremental &&
       !hasMovingFilter(review?.tables ?? []) &&
       !(await hasTransactionEnded(context.storage, base, state.lsn));
     const isGiven = options.rules !== undefined;
     const hasNothingToDecide =
       isCurrent && review?.lineage === lineage && review.isSearched && !consent.acceptance.accept_exposed;
-    const accepted =
-      options.accepted ??
-      (hasNothingToDecide ? {} : await requireSafe(parts, state, { rules, isGiven, unreviewed, branch, consent }));
+    const searchedLsn = isIncremental && review?.isSearched ? base.lsn : undefined;
+    const publication = { rules, isGiven, unreviewed, searchedLsn, branch, consent };
+    const accepted = options.accepted ?? (hasNothingToDecide ? {} : await requireSafe(parts, state, publication));
     options.onAccepted?.();
     const exposures = () => ({ acceptedExposures: withAcceptances(metadata, branch.id, accepted, rules) });
     if (branch.state === 'init' && (review === undefined || isGiven)) {

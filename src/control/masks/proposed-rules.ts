@@ -19,7 +19,7 @@ import {
   queuedRules,
 } from '../merge/request-records.ts';
 import { partialRunOf } from '../merge/scripts/script-records.ts';
-import { acceptancesOf, unreviewedWarnings, withAcceptances } from './exposures.ts';
+import { acceptancesOf, doubtfulRules, withAcceptances } from './exposures.ts';
 import { inspect, NO_RULES, problemsOf, searchExposed } from './inspection.ts';
 import {
   headOfSource,
@@ -113,8 +113,8 @@ async function proposedExposures(parts: MaskParts, request: MergeRequestRow) {
     if (!added.some(({ rule }) => rule !== undefined && copiesOriginals(rule))) continue;
     const [rules, subjects] = [withRules(known, added), new Set(added.map(subjectOf))];
     const source = await headOfSource(parts, parts.branches.ready(request.project_id, request.source_branch_id));
-    const { warnings: searched = [] } = await searchExposed(parts, source, rules, true);
-    const own = [...searched, ...unreviewedWarnings(unreviewedRules(document))].filter((each) =>
+    const { warnings: searched } = await searchExposed(parts, source, rules);
+    const own = [...searched, ...doubtfulRules(rules, unreviewedRules(document))].filter((each) =>
       subjects.has(subjectOf(each)),
     );
     found.push({ id: branch.id, rules, warnings: own });

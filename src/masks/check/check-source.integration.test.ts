@@ -168,6 +168,23 @@ test('kept columns with masked values cause warnings, and codes, small numbers a
   ]);
 });
 
+test('the search before a refresh reads the changed blocks, and skips no slow table', async () => {
+  const copy = await servers.create(`
+    CREATE TABLE users (email text); INSERT INTO users VALUES ('zqxj@shop.test');
+    CREATE TABLE big (body text); ${rows('big', `CASE n WHEN 50000 THEN 'zqxj@shop.test' ELSE 'note ' || n END`, 100_000)}
+    CREATE TABLE old AS SELECT email AS body FROM users;
+    CREATE FUNCTION slow(v text) RETURNS text IMMUTABLE RETURN v || pg_sleep(5.1)::text`);
+  const [[file, block]] =
+    (await copy.inSource(`SELECT oid || '/' || pg_relation_filenode('big'), (big.ctid::text::point)[0]
+    FROM pg_database, big WHERE datname = current_database() AND body ~ '@'`)) as [[string, number]];
+  const rules: ShortRules = { users: { email: 'email' }, big: { body: 'keep' }, old: { body: 'keep' } };
+  const changedBlocks = { [file]: [[Number(block), Number(block) + 1] as const] };
+  const changed = await copy.inspect(rulesOf(rules), { searchMs: 60_000, changedBlocks });
+  assertMessages(changed.warnings!, [/big.body .*users.email/]);
+  const slow = await copy.inspect(rulesOf({ ...rules, old: { body: sql('slow(body)') } }), { searchMs: 60_000 });
+  assert.match(JSON.stringify(slow.warnings), /old.body .*users.email/);
+});
+
 test('kept columns with personal values of an empty table cause warnings', async () => {
   const copy = await servers.create(`
     CREATE TABLE users (email text, product text); ${rows('users', `'zqxj' || n || '@shop.test', 'product ' || n`)}

@@ -6,6 +6,7 @@
  */
 import { DatabaseError } from 'pg';
 import type { InspectedSource, MaskInspection } from '../../api/masker/masker.ts';
+import { fileKey } from '../../api/row-comparison.ts';
 import type { MaskProblem, MaskWarning } from '../../api/v2/masks/masks.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatCount } from '../../base/format.ts';
@@ -22,7 +23,7 @@ import { rejectQuotedValues } from '../schema/quoted-values.ts';
 import { redacted } from '../schema/redaction.ts';
 import { searchKeptColumns } from './kept-columns.ts';
 import { previewRules } from './preview.ts';
-import { Sampler } from './sampler.ts';
+import { type ChangedBlocks, Sampler } from './sampler.ts';
 import { Trial, type Violation } from './trial.ts';
 
 interface Check {
@@ -30,6 +31,7 @@ interface Check {
   readonly open: Open;
   readonly secret: string;
   readonly isMasked: boolean;
+  readonly changed: ChangedBlocks | undefined;
   readonly problems: MaskProblem[];
   readonly warnings: MaskWarning[];
 }
@@ -44,7 +46,7 @@ export async function checkSource(
   rights: UserPrivileges,
   request: MaskInspection,
 ): Promise<InspectedSource> {
-  const { secret, trial, searchMs, earlier, preview } = request;
+  const { secret, trial, searchMs, earlier, preview, changedBlocks } = request;
   if (preview !== undefined) {
     return {
       problems: [],
@@ -68,12 +70,13 @@ export async function checkSource(
     const hides = (table: TablePlan): boolean => hasMasks(table) || (step === searchKept && table.isEmpty);
     for (const plan of plans.filter(({ tables }) => tables.some(hides))) {
       await using sessions = new Sessions(rights, signal);
+      const database = plan.rules.name;
+      const changed = changedBlocks && ((file: number) => changedBlocks[fileKey(oids.get(database)!, file)] ?? []);
       try {
         signal.throwIfAborted();
-        await step({ sessions, open, secret, isMasked: trial?.isMasked === true, problems, warnings }, plan);
+        await step({ sessions, open, secret, isMasked: trial?.isMasked === true, changed, problems, warnings }, plan);
       } catch (error) {
         if (!signal.aborted) throw error;
-        const database = plan.rules.name;
         const limit = formatCount(stepMs / 1000, 'second');
         const message = `${name} did not finish in database ${database} within ${limit}, so there may be more problems`;
         warnings.push({ kind: 'incomplete', database, message });
@@ -190,8 +193,12 @@ async function searchSchema(check: Check, plan: DatabasePlan): Promise<void> {
   );
 }
 
-function searchKept({ sessions, open, secret, warnings }: Check, plan: DatabasePlan): Promise<void> {
-  return searchKeptColumns(new Sampler(sessions, open, plan.rules.name, secret), plan, warnings);
+async function searchKept({ sessions, open, secret, changed, warnings }: Check, plan: DatabasePlan): Promise<void> {
+  // Only the step has a time limit, so that no slow table is skipped.
+  const sampler = new Sampler(sessions, open, plan.rules.name, secret, 'SET statement_timeout = 0');
+  // An attached partition brings rows without writing a block.
+  const isLimited = changed !== undefined && changed(await sampler.fileOf('pg_inherits')).length === 0;
+  await searchKeptColumns(sampler, plan, warnings, isLimited ? changed : undefined);
 }
 
 function hasMasks({ table, columns }: TablePlan): boolean {

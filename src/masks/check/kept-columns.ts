@@ -14,7 +14,7 @@ import {
   type TablePlan,
 } from '../plan/mask-plan.ts';
 import { MaskedValues } from './exposed-values.ts';
-import type { Sampler } from './sampler.ts';
+import { type ChangedBlocks, type Sampler, spread } from './sampler.ts';
 
 interface Place {
   readonly plan: TablePlan;
@@ -23,6 +23,10 @@ interface Place {
 
 /** More masked than kept rows are read, so that the samples of two large tables are likely to overlap. */
 const [MASKED_ROW_COUNT, KEPT_ROW_COUNT] = [20_000, 1000];
+/** Most rows of a changed block are unchanged. */
+const CHANGED_ROW_COUNT = 10_000;
+/** What is read of each further masked table once the values have reached their limit. */
+const [LATE_PART_COUNT, LATE_ROW_COUNT] = [4, 50];
 const [VALUE_LENGTH_MAX, TEXT_LENGTH_MAX] = [200, 10_000];
 const NAMED_COLUMNS_MAX = 3;
 const TEXT_TYPES = ['text', 'varchar', 'bpchar', 'citext', 'name', 'inet'];
@@ -31,25 +35,37 @@ const IMPERSONAL_KINDS = ['url', 'city', 'company'];
 /** The rules whose results can contain parts of the originals. */
 const PARTIAL_KINDS = ['json', 'yaml', 'sql', 'cases'];
 
-/** Adds to `warnings`, which therefore has the results so far if the sessions are closed. */
-export async function searchKeptColumns(sampler: Sampler, plan: DatabasePlan, warnings: MaskWarning[]): Promise<void> {
+/**
+ * Adds to `warnings`, which therefore has the results so far if the sessions are closed. With `changed`, it searches
+ * only what a refresh can copy.
+ */
+export async function searchKeptColumns(
+  sampler: Sampler,
+  plan: DatabasePlan,
+  warnings: MaskWarning[],
+  changed?: ChangedBlocks,
+): Promise<void> {
   const values = new MaskedValues<Place>();
   const tables = plan.tables.map((each) => ({
     plan: each,
     places: (each.isEmpty ? personalColumns(each) : each.columns).map((c) => ({ plan: each, each: c })),
   }));
-  if (!tables.some(({ places }) => places.some(isSearched))) return;
+  const searched = tables.filter(
+    ({ plan: each, places }) =>
+      places.some(isSearched) &&
+      (changed === undefined || canShowMore(each) || each.table.parts.some(({ file }) => changed(file).length > 0)),
+  );
+  if (searched.length === 0) return;
   // Start with the tables of people, in case not all values fit in memory.
   const hasPeople = ({ places }: { places: readonly Place[] }): number =>
     Number(places.some(({ each: { rule } }) => /email|name|phone/.test(rule.kind)));
   for (const table of tables.toSorted((a, b) => hasPeople(b) - hasPeople(a))) {
     const masked = table.places.filter(({ each }) => isMask(each.rule) && isScalar(each.column));
-    if (masked.length > 0 && !values.isFull) await collect(sampler, table.plan, masked, values).catch(ignoreUnreadable);
+    if (masked.length > 0) await collect(sampler, table.plan, masked, values).catch(ignoreUnreadable);
   }
-  for (const table of tables) {
+  for (const table of searched) {
     const kept = table.places.filter(isSearched);
-    if (kept.length === 0) continue;
-    const found = await search(sampler, table.plan, kept, values).catch(ignoreUnreadable);
+    const found = await search(sampler, table.plan, kept, values, changed).catch(ignoreUnreadable);
     for (const exposures of found ?? []) {
       const [first] = exposures;
       if (first === undefined) continue;
@@ -82,7 +98,10 @@ async function collect(sampler: Sampler, plan: TablePlan, places: readonly Place
   const mixed = places
     .map(({ each }) => each)
     .filter(({ rule, seeds }) => seeds !== undefined || rule.kind === 'cases' || rule.kind === 'sql');
-  const all = await sampler.read(plan, [...originals, ...mixed], await sampler.choose(plan.table, MASKED_ROW_COUNT));
+  const sets = values.isFull
+    ? spread(plan.table.parts, LATE_PART_COUNT).map((relation) => ({ relation, limit: LATE_ROW_COUNT, filter: 'true' }))
+    : await sampler.choose(plan.table, MASKED_ROW_COUNT);
+  const all = await sampler.read(plan, [...originals, ...mixed], sets);
   const [first, last] = ['first_name', 'last_name'].map((kind) => places.findIndex((p) => p.each.rule.kind === kind));
   for (const [at, place] of places.entries()) {
     const { rule, column } = place.each;
@@ -97,18 +116,33 @@ async function collect(sampler: Sampler, plan: TablePlan, places: readonly Place
   }
 }
 
-async function search(sampler: Sampler, plan: TablePlan, places: readonly Place[], values: MaskedValues<Place>) {
+async function search(
+  sampler: Sampler,
+  plan: TablePlan,
+  places: readonly Place[],
+  values: MaskedValues<Place>,
+  changed?: ChangedBlocks,
+) {
   const partial = places.filter(({ each }) => isMask(each.rule));
   const columns = [
     ...places.map(({ each }) => originalOf(each.column, TEXT_LENGTH_MAX)),
     ...partial.map(({ each }) => each),
   ];
-  const rows = await sampler.read(plan, columns, await sampler.choose(plan.table, KEPT_ROW_COUNT));
+  const sets = [
+    ...(changed === undefined || canShowMore(plan) ? await sampler.choose(plan.table, KEPT_ROW_COUNT) : []),
+    ...(changed === undefined ? [] : await sampler.choose(plan.table, CHANGED_ROW_COUNT, changed)),
+  ];
+  const rows = await sampler.read(plan, columns, sets);
   return places.map((place, at) =>
     partial.includes(place)
       ? values.find(place, valuesAt(rows, places.length + partial.indexOf(place)), valuesAt(rows, at))
       : values.find(place, valuesAt(rows, at)),
   );
+}
+
+/** Returns true if a refresh can show more of unchanged rows, because time passes or a function is replaced. */
+function canShowMore({ table, columns }: TablePlan): boolean {
+  return table.filter !== undefined || columns.some(({ rule }) => rule.kind === 'sql');
 }
 
 function isSearched({ each: { rule, column } }: Place): boolean {
@@ -126,8 +160,8 @@ function valuesAt(rows: readonly Cells[], at: number): string[] {
   return rows.flatMap((row) => row[at] ?? []);
 }
 
-/** The trial reports the tables and columns that cannot be read. */
+/** Postgres rejects the same read in a copy, and the trial reports it. Any other failure ends the search. */
 function ignoreUnreadable(error: unknown): undefined {
-  if (!(error instanceof StrataError)) throw error;
+  if (!(error instanceof StrataError) || error.code !== 'conflict') throw error;
   return undefined;
 }

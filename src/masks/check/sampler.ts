@@ -4,11 +4,16 @@
  */
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
+import { type Range, splitRanges } from '../../base/ranges.ts';
+import { isInBlocks } from '../../merge/diff/scans.ts';
 import { arrayLiteral } from '../../postgres/sql-text.ts';
 import { type Open, type Sessions, withoutValues } from '../core/sessions.ts';
 import { nameOf, type Table } from '../plan/catalog.ts';
 import { type ColumnPlan, originalOf, type TablePlan } from '../plan/mask-plan.ts';
 import { cellsOf, maskedRows, type RowSet } from '../rows/masked-rows.ts';
+
+/** Returns the blocks of a file that were written since the last refresh. */
+export type ChangedBlocks = (file: number) => readonly Range[];
 
 export const STATEMENT_TIMEOUT = `SET statement_timeout = '5s'`;
 
@@ -27,26 +32,30 @@ export class Sampler {
   readonly #secret: string;
   #client: Client | undefined;
 
-  constructor(sessions: Sessions, open: Open, database: string, secret: string) {
+  constructor(sessions: Sessions, open: Open, database: string, secret: string, timeout = STATEMENT_TIMEOUT) {
     [this.#sessions, this.#secret] = [sessions, secret];
     this.#connect = async () => {
       const client = await sessions.source(open, database);
-      await client.query(`${STATEMENT_TIMEOUT}; SAVEPOINT unlocked`);
+      await client.query(`${timeout}; SAVEPOINT unlocked`);
       return client;
     };
   }
 
-  /** Chooses about `rowCount` rows that pass the filter. A small table is chosen whole. */
-  choose(table: Table, rowCount: number): Promise<RowSet[]> {
+  /** Chooses about `rowCount` rows that pass the filter. A small table, or a small change, is chosen whole. */
+  choose(table: Table, rowCount: number, changed?: ChangedBlocks): Promise<RowSet[]> {
     return this.#use(table, async (client) => {
       const { rows } = await client.query<{ oid: number; blocks: number }>(SIZES, [table.parts.map(({ oid }) => oid)]);
       const blockCounts = new Map(rows.map(({ oid, blocks }) => [oid, blocks]));
-      const filled = table.parts.filter(({ oid }) => blockCounts.get(oid)! > 0);
+      const filled = table.parts.filter(({ oid, file }) => blockCounts.get(oid)! > 0 && changed?.(file).length !== 0);
       const parts = spread(filled, RANGE_COUNT);
       const position = { ...originalOf(table.columns[0]!, 0), select: 'ctid' };
       const sets: RowSet[] = [];
       for (const relation of parts) {
-        const conditions = rangesOf(blockCounts.get(relation.oid)!, parts.length);
+        const blocks = changed?.(relation.file);
+        const ranges = blocks
+          ? rangesAmong(blocks, parts.length)
+          : rangesOf(blockCounts.get(relation.oid)!, parts.length);
+        const conditions = ranges.map(isInBlocks);
         const batches = await Array.fromAsync(
           maskedRows(client, table, [position], { relation, conditions }, this.#secret),
         );
@@ -72,6 +81,12 @@ export class Sampler {
       }
       return batches.flatMap(cellsOf);
     });
+  }
+
+  async fileOf(catalog: string): Promise<number> {
+    this.#client ??= await this.#connect();
+    const { rows } = await this.#client.query<{ file: number }>('SELECT pg_relation_filenode($1) AS file', [catalog]);
+    return rows[0]!.file;
   }
 
   /** The next call opens a new session. */
@@ -100,12 +115,17 @@ export function spread<T>(items: readonly T[], count: number): readonly T[] {
   return Array.from({ length: count }, (_, at) => items[Math.round((at * (items.length - 1)) / (count - 1 || 1))]!);
 }
 
-/** Returns disjoint conditions for the blocks to read in one of `partCount` parts. */
-function rangesOf(blockCount: number, partCount: number): string[] {
-  const range = (start: number, end: number): string => `ctid >= '(${start},0)' AND ctid < '(${end},0)'`;
+/** Returns the disjoint ranges of blocks to read in one of `partCount` parts. */
+function rangesOf(blockCount: number, partCount: number): Range[] {
   const count = Math.floor(RANGE_COUNT / partCount);
   const lastStart = blockCount - Math.ceil(LAST_BLOCKS / partCount);
-  if (lastStart <= count * RANGE_BLOCKS) return [range(0, blockCount)];
+  if (lastStart <= count * RANGE_BLOCKS) return [[0, blockCount]];
   const starts = Array.from({ length: count }, (_, at) => Math.floor((at * lastStart) / count));
-  return [...starts.map((start) => range(start, start + RANGE_BLOCKS)), range(lastStart, blockCount)];
+  return [...starts.map((start): Range => [start, start + RANGE_BLOCKS]), [lastStart, blockCount]];
+}
+
+/** Like `rangesOf`, among the given blocks. */
+function rangesAmong(blocks: readonly Range[], partCount: number): Range[] {
+  const count = Math.ceil((RANGE_COUNT + LAST_BLOCKS / RANGE_BLOCKS) / partCount);
+  return spread([...splitRanges(blocks, RANGE_BLOCKS)], count).flat();
 }

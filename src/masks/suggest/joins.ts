@@ -26,6 +26,7 @@ export interface Drafted {
   /** True if the sketch has every value of the column. */
   readonly isComplete: boolean;
   readonly mayBeKey: boolean;
+  readonly isPhone: boolean;
   /** The length of the longest sampled value. */
   readonly length: number;
   readonly isReferenced: boolean;

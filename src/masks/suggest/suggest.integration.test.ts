@@ -63,7 +63,7 @@ test('the draft removes telephone numbers that the rule phone does not fit, or a
     INSERT INTO people SELECT n, 2125560000 + n, 2125570000 + n, 2125580000 + n FROM generate_series(1, 30) n`);
   await fill();
   assert.deepEqual(await copy.inCopy('SELECT DISTINCT mobile, tel FROM people'), [[null, '0000000000']]);
-  assert(decisions.includes('people.phone application'));
+  assert(decisions.includes('people.phone exposure'));
 });
 
 test('the draft satisfies checks and domains', async () => {

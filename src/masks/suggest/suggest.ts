@@ -97,6 +97,14 @@ async function suggestDatabase(source: Client, database: string, hasReference: b
   keepFittingKeys(drafts.flat(), vocabulary, people);
   alignJoined(drafts.flat());
   for (const drafted of drafts.flat()) fitPartitions(drafted, facts.get(drafted.table.oid) ?? []);
+  // A join can have replaced the rule `phone`. A foreign key follows the decision about its target.
+  for (const each of drafts.flat()) {
+    if (!each.isPhone || !makesCallableNumbers(each.rule) || each.column.references.length > 0) continue;
+    [each.reason, each.risk] = [
+      'the rule phone does not fit, so the numbers can belong to strangers; use null or SQL',
+      'exposure',
+    ];
+  }
   const transient = transientTables(tables);
   return tables.map(({ oid, schema, name }, at): SuggestedTable => {
     const note = transient.get(oid);
@@ -117,11 +125,6 @@ async function draftColumn(source: Client, { table, isComplete }: TableEvidence,
   let { reason, risk } = guessed;
   if (fitting === undefined) {
     [reason, risk] = ['no mask fits its type and constraints; choose a constant, SQL or keep', 'copy'];
-  } else if (guessed.isPhone && makesCallableNumbers(rule)) {
-    [reason, risk] = [
-      'the rule phone does not fit, so the numbers can belong to strangers; use null or SQL',
-      'application',
-    ];
   } else if (rule.kind === 'keep' && guessed.rules[0]!.kind === 'cases' && (!column.isUnique || guessed.isListed)) {
     [reason, risk] = [`${reason}; later values of any form are kept too`, 'exposure'];
   } else if (subject.limitsUniqueness && ['null', 'constant'].includes(rule.kind) && subject.cells.length > 0) {
@@ -136,6 +139,7 @@ async function draftColumn(source: Client, { table, isComplete }: TableEvidence,
   return {
     ...{ table, column, rule, reason, risk, isIndexed, isReferenced, sketch, twin },
     mayBeKey: guessed.mayBeKey === true,
+    isPhone: guessed.isPhone === true,
     length: values.reduce((longest, { length }) => Math.max(longest, length), 0),
     isChecked: checks.length > 0,
     isComplete: isComplete && sketch.length < SKETCH_SIZE,

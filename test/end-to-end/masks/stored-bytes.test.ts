@@ -25,7 +25,7 @@ const SCHEMA = `
     RETURN NOT (SELECT rolsuper FROM pg_roles WHERE rolname = current_user); END $$;
   CREATE FUNCTION slow(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(n); RETURN n; END';
   CREATE TABLE people (id serial PRIMARY KEY CHECK (is_confined()), email citext UNIQUE, notes text, code text,
-    name text DEFAULT 'Zq7Xvdefault', is_confined bool, seconds int);
+    name text DEFAULT 'Zq7Xvdefault', is_confined bool, seconds smallint);
   COMMENT ON TABLE people IS 'Zq7Xvcomment';
   INSERT INTO people (email, name, code) SELECT ${marker('live')} || n || '@corp.com', ${marker('dead')}, n
     FROM generate_series(1, 2000) AS n;
@@ -126,7 +126,7 @@ void describe('masking between real computes', () => {
     await shop.platform.psql(`DELETE FROM people WHERE id = 3; UPDATE people SET seconds = 60 WHERE id = 4`);
     const killed = shop.failure('branches refresh safe');
     const { platform } = shop;
-    // The search for exposed values reads rows too, before that step.
+    // The search for exposed values reads rows too, before that step. It ignores a smallint, so it does not sleep.
     const isCopying = async () =>
       JSON.stringify((await platform.api('GET', '/operations')).body).includes('"step":"copy"');
     await waitUntil(isCopying, 'the refresh writes', 90_000);

@@ -86,9 +86,9 @@ const problem = record(
 );
 export type MaskProblem = Static<typeof problem>;
 /**
- * A finding that never contains a value from the source. `exposed`: a kept column has values that are masked elsewhere.
- * `unreviewed`: a rule is marked for review. These two stop a copy until they are accepted. `uncertain`: a check failed
- * that a copy or refresh can pass. `incomplete`: something was not checked.
+ * A finding that never contains a value from the source. `exposed`: a kept column has values that are masked elsewhere,
+ * or a rule keeps any word. `unreviewed`: a rule is marked for review. These two stop a copy until they are accepted.
+ * `uncertain`: a check failed that a copy or refresh can pass. `incomplete`: something was not checked.
  */
 const warning = record(
   { kind: enumOf('exposed', 'unreviewed', 'uncertain', 'incomplete'), database: text, message: text },

@@ -1,8 +1,9 @@
 import assert from 'node:assert/strict';
 import { join } from 'node:path';
-import { test } from 'node:test';
+import { mock, test } from 'node:test';
 import { Api, type Json } from '../../../../test/clients/control-api.ts';
 import { addBranch, callerOf, team } from '../../../../test/harness/team.ts';
+import type { MaskInspection } from '../../../api/masker/masker.ts';
 import { parseRules } from '../../../api/masks/rules-document.ts';
 import type { Masking, MaskPurge, MaskRun } from '../../../api/v2/masks/masks.ts';
 import { StrataError } from '../../../base/errors.ts';
@@ -457,13 +458,66 @@ test('a copy of an earlier release is searched for exposures although its source
   assert.deepEqual(unsearchedAdvice(metadata), []);
 });
 
-test('a rule that is marked for review needs acceptance once, if it copies originals', async () => {
+test('a rule that is marked for review needs acceptance once, if it can show personal data', async () => {
   await using api = new Api();
   const rules = rulesWith({ REVIEW: 'keep' });
   const { at, refresh } = await maskedTeam(api, { rules, accept_exposed: [EMAIL] });
   await refresh({ rules, full: true });
   await assertExposes(api, `${at}/masked_branches`, { rules });
+  await assertExposes(api, `${at}/masked_branches`, { rules: rulesWith({ REVIEW: 'hash' }) });
   await api.ok(201, 'POST', `${at}/masked_branches`, { rules: rulesWith({ REVIEW: 'email' }) });
+});
+
+test('a rule of an earlier draft that keeps any word needs acceptance, even if it is in force', async () => {
+  await using api = new Api();
+  const keeping = (when: string) =>
+    rulesWith(JSON.parse(`[{"when": ${JSON.stringify(when)}, "then": "keep"}, "hash"]`));
+  const { id, at, safe, write, refresh } = await maskedTeam(api);
+  const { metadata } = api.world;
+  const rules = keeping(`email ~ '^[a-z][a-z_]*$'`);
+  for (const pattern of [
+    ...['^([a-z][a-z_]*|[0-9]{1,4})$', '^[A-Z][A-Za-z:]*$', '^[A-Za-z][a-z_ -]{0,30}$', '^[{]([a-z][a-z_]*,?)*[}]$'],
+    ...['^[A-Za-z][A-Za-z0-9_.:\\\\]*$', '^---( \\[\\])?\\s(- :[a-z_.]+[0-9]{0,4}\\s)*$'],
+    ...['^\\[("[a-z][a-z_.:*-]*",? ?)*\\]$', '^[a-z]{2,3}([_-][A-Za-z0-9]{2,4}){0,2}$'],
+  ]) {
+    await assertExposes(api, `${at}/masked_branches`, { rules: keeping(`email ~ '${pattern}'`) });
+  }
+  await api.ok(201, 'POST', `${at}/masked_branches`, { rules: keeping(`email ~ '^[.]?[a-z][a-z0-9]{1,3}$'`) });
+
+  const review = JSON.stringify({ ...storedReview(metadata, id), isSearched: undefined });
+  metadata.update('masking_rules', id, { rules: JSON.stringify(parseRules(rules)), review });
+  await assertExposes(api, `${safe}/refresh`);
+  await refresh({ accept_exposed: [EMAIL] });
+  write();
+  await refresh();
+  await assertExposes(api, `${safe}/refresh`, { rules: keeping('true') });
+  await refresh({ rules: keeping(`email IN ('active', 'closed')`) });
+});
+
+test('a database that was not searched needs acceptance, and a refresh searches only what it copies', async () => {
+  await using api = new Api();
+  const { safe, write, refresh } = await maskedTeam(api);
+  const { masker } = api.world;
+  write();
+  for (const findings of [{ warnings: [{ kind: 'incomplete', database: 'stratadb', message: 'late' }] }, {}] as const) {
+    masker.findings = findings;
+    const { risks } = await api.ok(409, 'POST', `${safe}/refresh`);
+    assert.deepEqual(
+      (risks as Json[]).map((each) => [each['name'], each['subject']]),
+      [['accept_exposed', 'stratadb']],
+    );
+  }
+  await refresh({ accept_exposed: ['stratadb'] });
+  masker.findings = { warnings: [] };
+  const inspect = mock.method(masker, 'inspect');
+  const isLimited = async (options?: Json) => {
+    write();
+    await refresh(options);
+    return ((inspect.mock.calls.at(-1)!.arguments as unknown[])[1] as MaskInspection).changedBlocks !== undefined;
+  };
+  assert.equal(await isLimited(), true);
+  assert.equal(await isLimited({ full: true }), false);
+  assert.equal(await isLimited({ rules: rulesWith('hash') }), false);
 });
 
 test("Neon's routes reject an exposure until it is accepted", async () => {

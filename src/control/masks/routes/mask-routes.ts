@@ -12,7 +12,7 @@ import { currentConsent } from '../../core/consent.ts';
 import { restrictMaskSource } from '../../branches/restricting.ts';
 import { acceptRules } from '../../core/rules-gate.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
-import { markAccepted, requireSafe, unreviewedWarnings } from '../exposures.ts';
+import { doubtfulRules, markAccepted, requireSafe } from '../exposures.ts';
 import { maskedTables, previewOf, problemsOf, suggestions, tryRules } from '../inspection.ts';
 import { headOfSource, maskedBranches, sourceOf, type SourceState, storedRules } from '../mask-records.ts';
 import { purgeDerived } from '../purge.ts';
@@ -41,7 +41,7 @@ export function registerMasks(api: ApiScope): void {
     if (request.query.sample === 'true') {
       const { rules, warnings } = await rulesForTrial(control, request.access, state, given);
       const tried = await tryRules(control, state, rules);
-      const all = [...warnings, ...tried.warnings, ...unreviewedWarnings(unreviewedRules(request.body.rules))];
+      const all = [...warnings, ...tried.warnings, ...doubtfulRules(rules, unreviewedRules(request.body.rules))];
       const masked = maskedBranches(metadata, request.project.id).flatMap(({ mask }) =>
         mask.source_branch_id === state.source.id ? mask.id : [],
       );
