@@ -111,7 +111,8 @@ export const noPgjdbc =
 export const noPromtool =
   !isOnPath('promtool') && 'there is no promtool: apt install --no-install-recommends prometheus';
 
-export const noChromium = !isOnPath('chromium') && 'there is no chromium: apt install chromium';
+export const noChromium =
+  !isOnPath('chromium-headless-shell') && 'there is no chromium-headless-shell: apt install chromium-headless-shell';
 
 function isOnPath(program: string): boolean {
   return (process.env['PATH'] ?? '').split(':').some((directory) => existsSync(`${directory}/${program}`));

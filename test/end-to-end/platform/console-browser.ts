@@ -6,12 +6,17 @@ import { type Browser, chromium, type Locator, type Page } from 'playwright-core
 
 /** Flags that keep Chromium from connecting to anything but the platform. */
 const BROWSER_ARGS = ['--disable-background-networking', '--disable-component-update', '--disable-sync'];
+/** Flags that keep Chromium from emulating a graphics card, which costs more CPU time than drawing without one. */
+const WITHOUT_GPU = ['--disable-gpu', '--disable-software-rasterizer'];
 const WIDE = { width: 1280, height: 800 };
 const NARROW = { width: 390, height: 800 };
 const SCREENSHOT_DIRECTORY = process.env['STRATA_TEST_SCREENSHOTS'];
 
 export function launchBrowser(): Promise<Browser> {
-  return chromium.launch({ executablePath: '/usr/bin/chromium', args: BROWSER_ARGS });
+  return chromium.launch({
+    executablePath: '/usr/bin/chromium-headless-shell',
+    args: [...BROWSER_ARGS, ...WITHOUT_GPU],
+  });
 }
 
 /** Opens a browser page whose uncaught errors are appended to `problems`. */
@@ -56,19 +61,24 @@ export async function assertReadable(page: Page, name: string): Promise<void> {
   for (const colorScheme of ['light', 'dark'] as const) {
     await page.emulateMedia({ colorScheme });
     await saveScreenshot(page, `${name} ${colorScheme}`);
-    const rules = colorScheme === 'light' ? {} : { runOnly: ['color-contrast'] };
-    const found = await page.evaluate((asked) => (globalThis as unknown as { axe: typeof axe }).axe.run(asked), rules);
-    const serious = found.violations.filter(({ impact }) => impact === 'serious' || impact === 'critical');
+    const options: axe.RunOptions = {
+      resultTypes: ['violations'],
+      ...(colorScheme === 'dark' && { runOnly: ['color-contrast'] }),
+    };
+    const violations = await page.evaluate(
+      async (asked) => (await (globalThis as unknown as { axe: typeof axe }).axe.run(asked)).violations,
+      options,
+    );
+    const serious = violations.filter(({ impact }) => impact === 'serious' || impact === 'critical');
     assert.deepEqual(
       serious.map(({ id, nodes }) => `${name}, ${colorScheme}: ${id} ${nodes[0]!.html}`),
       [],
     );
   }
   await page.setViewportSize(NARROW);
-  for (const colorScheme of ['dark', 'light'] as const) {
-    await page.emulateMedia({ colorScheme });
-    await saveScreenshot(page, `${name} narrow ${colorScheme}`);
-  }
+  await saveScreenshot(page, `${name} narrow dark`);
+  await page.emulateMedia({ colorScheme: 'light' });
+  await saveScreenshot(page, `${name} narrow light`);
   const overhangPx = await page.evaluate<number>(
     `Math.max(document.documentElement.scrollWidth, document.querySelector('main').scrollWidth) - innerWidth`,
   );
