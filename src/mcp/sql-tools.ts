@@ -1,5 +1,6 @@
 /** The MCP tools that run the client's SQL. databases.ts decides where it runs. */
 import * as z from 'zod';
+import { NO_OUTBOUND } from '../api/settings/read-only-settings.ts';
 import { rehearse } from '../library/rehearsal.ts';
 import { assertCopyable, withDirectSession, withSession } from './databases.ts';
 import type { Reply } from './replies.ts';
@@ -66,6 +67,7 @@ export const sqlTools: Tools = {
       const asked = { ...input, maxRows: PLAN_LINES_MAX };
       return withSession(caller, await caller.target(input), asked, async (session) => {
         await session.runQuietly('BEGIN');
+        await session.runQuietly(NO_OUTBOUND);
         await session.runOne(`EXPLAIN (${analyze ? 'ANALYZE, BUFFERS' : 'COSTS'}) ${sql}`);
         await session.runQuietly('ROLLBACK');
         return sqlReply(session, { '42601': 'Pass one valid statement, without EXPLAIN.' });

@@ -59,3 +59,6 @@ export const READ_ONLY_SETTINGS: ReadonlyMap<string, readonly [takes: (text: str
       [(text) => readReplicaLimits(text) !== undefined, `a number up to ${MAX_REPLICAS}, or a range such as 1-3`],
     ],
   ]);
+
+/** Keeps the rest of a transaction from opening connections to other servers (compute/shim/privileges/outgoing.c). */
+export const NO_OUTBOUND = 'SET LOCAL strata.outbound = off';

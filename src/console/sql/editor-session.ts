@@ -2,6 +2,7 @@
  * The SQL editor's Postgres session. It lasts from the first run until the page closes or its lock changes.
  * Only the user's own statements commit a transaction that they have begun.
  */
+import { NO_OUTBOUND } from '../../api/settings/read-only-settings.ts';
 import { reportLateFailure, reportLateOutcome } from '../parts/late-failures.tsx';
 import { runReadOnly } from './read-only.ts';
 import { isResult, OutcomeUnknown, type Reply, type SessionStatus, SqlSession } from './sql-session.ts';
@@ -79,7 +80,7 @@ export class EditorSession {
     if (this.#scatters && before !== 'failed transaction') await session.statement(`SET strata.scatter = ${scatters}`);
     let outcome: Outcome;
     if (before === 'idle' && (isReadOnly || explains)) outcome = await runReadOnly(session, statements, signal);
-    else if (explains) outcome = await runEach(session, statements, signal);
+    else if (explains) outcome = await explainInTransaction(session, statements, signal);
     else if (isReadOnly) throw new Error('End the open transaction first.');
     else outcome = withRollback(await session.script(text, signal), session.status);
     if (outcome.error instanceof OutcomeUnknown) this.#lose(before, undefined);
@@ -104,13 +105,19 @@ function isOpen(status: SessionStatus): boolean {
   return status === 'in transaction' || status === 'failed transaction';
 }
 
-async function runEach(session: SqlSession, statements: readonly string[], signal: AbortSignal): Promise<Reply> {
-  let all: Reply = { outputs: [] };
+/** The planner can call functions. After an error, the user's rollback turns the connections on again. */
+async function explainInTransaction(
+  session: SqlSession,
+  statements: readonly string[],
+  signal: AbortSignal,
+): Promise<Reply> {
+  let all: Reply = { outputs: [], error: (await session.statement(NO_OUTBOUND)).error };
   for (const statement of statements) {
+    if (all.error !== undefined) break;
     const { outputs, error } = await session.statement(statement, [], signal);
     all = { outputs: [...all.outputs, ...outputs], error };
-    if (error !== undefined) break;
   }
+  if (session.status === 'in transaction') await session.statement('SET LOCAL strata.outbound TO DEFAULT');
   return all;
 }
 

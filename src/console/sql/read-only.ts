@@ -3,8 +3,10 @@
  *
  * One read-only transaction is not enough. A statement can end it or change its mode, so the mode is set again before
  * each statement. Postgres also lets a few statements write in that mode, such as EXPLAIN ANALYZE CREATE TABLE AS. They
- * take a transaction ID, so a check after each statement rolls the transaction back before it can commit.
+ * take a transaction ID, so a check after each statement rolls the transaction back before it can commit. The mode does
+ * not apply to what dblink does on another server, so connections are turned off too.
  */
+import { NO_OUTBOUND } from '../../api/settings/read-only-settings.ts';
 import { SqlFailure } from './run-sql.ts';
 import { isResult, type Output, type Reply, type SqlSession } from './sql-session.ts';
 
@@ -23,8 +25,10 @@ export async function runReadOnly(
   const outputs: Output[] = [];
   const run = async (statement: string): Promise<Error | undefined> => {
     // Within a transaction block, BEGIN only sets the mode.
-    const begun = await session.statement('BEGIN READ ONLY');
-    if (begun.error !== undefined) return begun.error;
+    for (const guard of ['BEGIN READ ONLY', NO_OUTBOUND]) {
+      const { error } = await session.statement(guard);
+      if (error !== undefined) return error;
+    }
     const reply = await session.statement(statement, [], signal);
     const check = reply.error === undefined ? await session.statement(CHECK) : reply;
     if (check.error === undefined && check.outputs.find(isResult)?.rows[0]?.[0] !== null) {

@@ -121,7 +121,6 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
       const then = await runOn(formatMoment(atMs), new EditorSession(), () =>
         copy.connectionString(database!.name, role),
       );
-      // A read-only transaction permits dblink, but the copy does not. So the branch gets only what the copy accepts.
       setRuns(then.error ? [then] : [then, await runOn('Current', new EditorSession(), async () => uri!)]);
     }
     setRunning(undefined);

@@ -27,7 +27,13 @@ export interface SessionPlan {
   readonly needsBlock?: string;
 }
 
-const ROUTER_SETTINGS = ['strata.scatter', 'strata.multi_shard', 'strata.consistent_reads', 'strata.require_key'];
+const ROUTER_SETTINGS = [
+  'strata.scatter',
+  'strata.multi_shard',
+  'strata.consistent_reads',
+  'strata.require_key',
+  'strata.outbound',
+];
 const ACTIONS: Readonly<Record<string, SessionPlan['action']>> = {
   TRANS_STMT_BEGIN: 'begin',
   TRANS_STMT_START: 'begin',

@@ -128,8 +128,11 @@ export function testWrites(parts: () => { readonly platform: TestPlatform; reado
     }
     await saveScreenshot(page, 'Write at a past time');
     const { stdout: own } = await platform.cli(['connection-string']);
-    await run(`SELECT dblink_exec('${own.trim()}', 'DELETE FROM log')`);
+    const remote = `dblink_exec('${own.trim()}', 'DELETE FROM log')`;
+    await run(`SELECT ${remote}`);
     await page.getByRole('alert').waitFor();
+    await run(`RESET ALL; SELECT ${remote} FROM log WHERE id = 400`);
+    await shows('strata.outbound is off');
     assert.equal(await ids(), '0,60,150,200,300,400');
     assert.equal(await psql('SELECT is_called FROM counter'), 'f');
   });

@@ -73,6 +73,10 @@ static const struct {
 	"Outbound connections are disabled on this branch, so that a copy cannot act on production's other servers. " \
 	"A maintainer can allow them with \"strata branches allow-outbound BRANCH\", except in previews and past states."
 
+#define OUTBOUND_OFF_HINT                                                                          \
+	"A read-only run or an explanation cannot connect to other servers (strata.outbound is off). " \
+	"Use an ordinary run in an unlocked editor, or psql."
+
 /* A copy of NO_ENDPOINT_HINT in proxy/session/startup.ts. */
 #define NO_ENDPOINT_HINT                                                                                          \
 	"The connection names no endpoint, so it has reached the default branch. Each branch has its own passwords. " \
@@ -105,8 +109,9 @@ static void on_error(ErrorData *error)
 		error->hint = MemoryContextStrdup(ErrorContext, READ_ONLY_HINT);
 		return;
 	}
-	if (outgoing_was_rejected() && may_be_connection_error(error->sqlerrcode)) {
-		error->hint = MemoryContextStrdup(ErrorContext, ISOLATED_HINT);
+	enum outgoing_rule rule = outgoing_take_rejection();
+	if ((rule == OUTGOING_ISOLATED || rule == OUTGOING_OFF) && may_be_connection_error(error->sqlerrcode)) {
+		error->hint = MemoryContextStrdup(ErrorContext, rule == OUTGOING_OFF ? OUTBOUND_OFF_HINT : ISOLATED_HINT);
 		return;
 	}
 	char reason[400];

@@ -11,7 +11,8 @@
  *
  * An isolated server (STRATA_ISOLATED) may reach nothing, and may not resolve host names, because a DNS query carries
  * data too. Every copy is isolated, unless a maintainer allows its connections (control/access/outbound.ts). The same
- * applies to the session that runs the script of a merge request (script.c).
+ * applies to the session that runs the script of a merge request (script.c), and while `strata.outbound` is off. The
+ * console and MCP turn it off where they promise no effect. It prevents accidents, and is not a privilege.
  *
  * The restrictions apply to every server process, because user functions run in sessions, parallel workers and
  * background workers. The exception is a standby's WAL receiver, which runs no user code and connects to a safekeeper.
@@ -37,8 +38,8 @@ static char sockets_dir[PATH_MAX];
 static uint16_t ports[MOST_PORTS];
 static size_t port_count;
 static bool is_isolated;
-/* True if the isolation has rejected a connection, and Postgres has yet to report the error. */
-static bool has_rejected;
+/* Why a connection was rejected, until Postgres has reported the error. */
+static enum outgoing_rule rejected_by;
 
 void outgoing_load(void)
 {
@@ -57,6 +58,16 @@ static bool is_bound(void)
 {
 	return config.active && GetBackendTypeDesc != NULL && getpid() != config.postmaster &&
 	       strcmp(GetBackendTypeDesc(MyBackendType), WAL_RECEIVER) != 0;
+}
+
+static enum outgoing_rule rule_in_force(void)
+{
+	if (is_isolated)
+		return OUTGOING_ISOLATED;
+	if (script_is_confined())
+		return OUTGOING_CONFINED;
+	const char *value = GetConfigOption("strata.outbound", true, false);
+	return value != NULL && strcmp(value, "off") == 0 ? OUTGOING_OFF : OUTGOING_ALLOWED;
 }
 
 static bool is_platforms_socket(const struct sockaddr_un *address)
@@ -117,8 +128,8 @@ EXPORT int connect(int fd, const struct sockaddr *address, socklen_t length)
 			is_refused = is_platforms_socket(&local);
 		} else if (address->sa_family == AF_INET || address->sa_family == AF_INET6)
 			is_refused = is_platforms_port(address);
-		if (is_refused || is_isolated || script_is_confined()) {
-			has_rejected = is_isolated;
+		rejected_by = rule_in_force();
+		if (is_refused || rejected_by != OUTGOING_ALLOWED) {
 			errno = EACCES;
 			return -1;
 		}
@@ -137,16 +148,15 @@ int outgoing_resolve(const char *host, const char *port, const struct addrinfo *
 
 EXPORT int getaddrinfo(const char *host, const char *port, const struct addrinfo *hints, struct addrinfo **found)
 {
-	bool is_refused = (is_isolated || script_is_confined()) && is_bound();
-	has_rejected = is_refused && is_isolated;
-	return is_refused ? EAI_FAIL : outgoing_resolve(host, port, hints, found);
+	rejected_by = is_bound() ? rule_in_force() : OUTGOING_ALLOWED;
+	return rejected_by != OUTGOING_ALLOWED ? EAI_FAIL : outgoing_resolve(host, port, hints, found);
 }
 
-bool outgoing_was_rejected(void)
+enum outgoing_rule outgoing_take_rejection(void)
 {
-	bool was_rejected = has_rejected;
-	has_rejected = false;
-	return was_rejected;
+	enum outgoing_rule rule = rejected_by;
+	rejected_by = OUTGOING_ALLOWED;
+	return rule;
 }
 
 bool outgoing_may_open(const char *path, int flags)

@@ -80,8 +80,9 @@ int outgoing_connect(int fd, const struct sockaddr *address, socklen_t length);
  */
 struct addrinfo;
 int outgoing_resolve(const char *host, const char *port, const struct addrinfo *hints, struct addrinfo **found);
-/* Returns whether an isolated server has rejected a connection of this process since the last call. */
-bool outgoing_was_rejected(void);
+enum outgoing_rule { OUTGOING_ALLOWED, OUTGOING_ISOLATED, OUTGOING_CONFINED, OUTGOING_OFF };
+/* Returns the rule that has rejected a connection of this process since the last call, or OUTGOING_ALLOWED. */
+enum outgoing_rule outgoing_take_rejection(void);
 bool outgoing_may_open(const char *path, int flags);
 
 /* --- error-hints.c --- */

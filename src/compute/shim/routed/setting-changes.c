@@ -18,7 +18,7 @@
 
 /* The other settings named strata.* are variables of Strata's SQL functions, and belong to one shard. */
 static const char *const client_settings[] = {"strata.scatter", "strata.multi_shard", "strata.consistent_reads",
-                                              "strata.require_key"};
+                                              "strata.require_key", "strata.outbound"};
 /* The bytes that session-settings.c needs for each setting, besides its name and value. */
 #define SAVED_OVERHEAD_BYTES 8
 
