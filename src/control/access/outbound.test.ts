@@ -88,7 +88,7 @@ test("a branch loses its permission with another branch's data, but not with its
   assert.equal(await isLinked(staging), false);
 });
 
-test('a former default keeps a lent permission only for the application that uses it', async () => {
+test('a former default keeps a lent permission only if it is protected', async () => {
   await using api = new Api();
   const { project, main, staging, at, isLinked } = await setUp(api);
   const other = await addBranch(api, project, { parent_id: staging.branch });
@@ -97,17 +97,12 @@ test('a former default keeps a lent permission only for the application that use
     await setDefault(place);
     assert.equal(await isLinked(place), true);
   };
-  await setDefault(staging);
-  await setDefault(main);
-  assert.equal(await isLinked(staging), false);
   await serve(staging);
   await serve(other);
-  assert.equal(await isLinked(staging), true);
+  assert.equal(await isLinked(staging), false);
+  await api.ok(200, 'PATCH', at(other), { branch: { protected: true } });
   await setDefault(main);
   assert.deepEqual(await Promise.all([main, staging, other].map(isLinked)), [true, false, true]);
-  assert.match(String((await api.ok(200, 'GET', '/doctor'))['notes']), /only because it was the default/);
-  await api.ok(200, 'POST', `${at(other)}/restore`, { source_branch_id: staging.branch });
-  assert.equal(await isLinked(other), false);
 });
 
 test('an import cannot connect to other servers', async () => {

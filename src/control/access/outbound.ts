@@ -9,7 +9,7 @@ import { db } from '../metadata/query.ts';
 import { homeOf } from '../metadata/shard-layouts.ts';
 import { originalsOf } from './restriction.ts';
 
-/** The value of `allows_outbound` for a branch that has the permission only because it became the default. */
+/** The value of `allows_outbound` for a default branch that has the permission only because it is the default. */
 const LENT = 2;
 
 export function mayConnectOut(metadata: Metadata, branch: BranchRow): boolean {
@@ -26,26 +26,22 @@ export function outboundObstacle(metadata: Metadata, home: BranchRow): string | 
 }
 
 /**
- * Lends the default branch's permission to its successor, and ends the loans that no application needs. Call it in the
- * transaction that changes the default, and then restart the branches whose permission has changed.
+ * Lends the default branch's permission to its successor, and ends the previous loan. Any developer can have been the
+ * client of a former default, so only protection shows that it is still production. Call it in the transaction that
+ * changes the default, and then restart the branches whose permission has changed.
  */
 export function passOutbound(metadata: Metadata, previous: BranchRow, next: BranchRow): void {
   if (previous.id === next.id) return;
   if (previous.allows_outbound !== 0 && next.allows_outbound === 0 && next.follow_method === null) {
     metadata.update('branches', next.id, { allows_outbound: LENT });
   }
-  // A loan begins with a stop of the branch's computes, so any later activity is that of its clients.
-  const endpoints = metadata.all(db.selectFrom('endpoints').selectAll().where('branch_id', '=', previous.id));
-  const isUsed = endpoints.some((each) => each.state !== 'idle' || (each.last_active ?? 0) >= previous.updated_at);
-  for (const { id } of metadata.all(unprotectedLoans().where('project_id', '=', next.project_id))) {
-    if (id !== next.id && !(id === previous.id && isUsed)) metadata.update('branches', id, { allows_outbound: 0 });
-  }
+  if (previous.allows_outbound === LENT)
+    metadata.update('branches', previous.id, { allows_outbound: previous.protected });
 }
 
 /** Returns true if the branch keeps its permission when the data of `source` replaces its own. */
 export function keepsOutbound(metadata: Metadata, branch: BranchRow, source: BranchRow): boolean {
   if (branch.is_default === 1) return true;
-  if (branch.allows_outbound === LENT && branch.protected === 0) return false;
   // The branch's backups, snapshots and descendants have its definitions, unless one of them serves as production.
   const seen = new Set<string>();
   for (
@@ -64,19 +60,4 @@ export function keepsOutbound(metadata: Metadata, branch: BranchRow, source: Bra
 /** Call it while the branch's computes are stopped. A branch that has become the default meanwhile keeps its links. */
 export function endOutbound(metadata: Metadata, branch: BranchRow): void {
   if (branch.is_default === 0) metadata.update('branches', branch.id, { allows_outbound: 0 });
-}
-
-/** Returns the notes of `strata doctor` about former default branches that can still connect to other servers. */
-export function loanAdvice(metadata: Metadata): string[] {
-  return metadata
-    .all(unprotectedLoans().where('is_default', '=', 0).where('deleted_at', 'is', null))
-    .map(
-      ({ name, project_id: project }) =>
-        `branch ${name} can connect to other servers only because it was the default: once no application uses it, ` +
-        `run "strata branches deny-outbound ${name} --project ${project}"`,
-    );
-}
-
-function unprotectedLoans() {
-  return db.selectFrom('branches').selectAll().where('allows_outbound', '=', LENT).where('protected', '=', 0);
 }

@@ -41,7 +41,6 @@ import type { Control } from '../control.ts';
 import { registerClientPackage } from './client-package.ts';
 import { registerConsent } from './consent-hooks.ts';
 import { registerConsole } from './console-files.ts';
-import { loanAdvice } from '../access/outbound.ts';
 import { openRowsAdvice, restrictionAdvice } from '../branches/restricting.ts';
 import { unsearchedAdvice } from '../masks/exposures.ts';
 import { sharingAdvice } from '../branches/shared-passwords.ts';
@@ -264,7 +263,6 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
           ...risks,
           ...(await restartAdvice(control)),
           ...(await sharingAdvice(control)),
-          ...loanAdvice(control.context.metadata),
           ...(await buildAdvice(control.context)),
           ...restrictionAdvice(control.context.metadata),
           ...openRowsAdvice(control.context.metadata),
