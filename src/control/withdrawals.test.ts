@@ -154,7 +154,7 @@ test('no recovery or restore revives a withdrawn password, even for a new user o
   }
 });
 
-test('passwords that were set with SQL while the user had access are replaced, even at the last moment', async () => {
+test('passwords that were set with SQL while the user had access are replaced, even at the last moment', async (t) => {
   await using api = new Api();
   const { main, maintainer, reveal, verifierOf, createWithSql } = await setUp(api);
   await createWithSql(main, 'app');
@@ -163,8 +163,10 @@ test('passwords that were set with SQL while the user had access are replaced, e
   await reveal(main, maintainer);
   await createWithSql(main, 'early');
   await reveal(main);
-  await createWithSql(main, 'late');
   await api.refused(409, ['role early'], 'DELETE', '/users/maria');
+  // The removal's own read of the roles comes too early for this one.
+  t.mock.method(api.world.control.endpoints.catalogSync, 'look', async () => {});
+  await createWithSql(main, 'late');
   await api.ok(200, 'DELETE', '/users/maria', ROTATE);
   const isKept = async (name: string) => (await verifierOf(main, name)) === `verifier of ${name}`;
   assert.deepEqual([await isKept('app'), await isKept('early'), await isKept('late')], [true, false, false]);
@@ -192,6 +194,48 @@ test('a role that was dropped before the removal does not return with a password
   await control.operations.idle();
   assert.equal(await verifierOf(place, 'app'), 'verifier of app');
   assert.notEqual(await verifierOf(place, 'report'), 'verifier of report');
+});
+
+test('a restore revives no password that Strata has never read, once a user of the branch is removed', async () => {
+  for (const removes of [false, true]) {
+    await using api = new Api();
+    const { at, main, maintainer, reveal, verifierOf, createWithSql } = await setUp(api);
+    const { control, computes, metadata } = api.world;
+    await createWithSql(main, 'app');
+    await reveal(main);
+    api.world.nowMs += 1000;
+    await reveal(main, maintainer);
+    await control.context.computeAdmin.changeCatalog(main.endpoint, { kind: 'drop-role', name: 'app' });
+    await control.endpoints.catalogSync.look(main.branch);
+    if (removes) await api.ok(200, 'DELETE', '/users/maria', KEEP);
+    const body = { source_branch_id: main.branch, source_timestamp: new Date(api.world.nowMs).toISOString() };
+    await api.ok(200, 'POST', `${at}/branches/${main.branch}/restore`, body);
+    computes.clusters.set(metadata.byId('branches', main.branch)!.timeline_id, {
+      roles: [OWNER, 'app', 'brief'].map((name) => ({ name, scramVerifier: `verifier of ${name}` })),
+      databases: [{ name: 'stratadb', ownerName: OWNER }],
+    });
+    assert.equal(await verifierOf(main, 'app'), 'verifier of app');
+    assert.equal((await verifierOf(main, 'brief')) === 'verifier of brief', !removes);
+  }
+});
+
+test("a password that was set with SQL needs a choice on a shared branch, but not on the user's own", async () => {
+  await using api = new Api();
+  const { maintainer, reveal, verifierOf, createWithSql, separate } = await setUp(api);
+  const [shared, own] = [await separate('shared'), await separate('own', maintainer)];
+  for (const [place, name] of [
+    [shared, 'app'],
+    [own, 'mine'],
+  ] as const) {
+    await reveal(place, maintainer);
+    await createWithSql(place, name);
+  }
+  await api.refused(409, ['can still use role app on branch shared'], 'DELETE', '/users/maria');
+  assert.deepEqual(outcome(await api.ok(200, 'DELETE', '/users/maria', KEEP)), [
+    ['shared app'],
+    ['own mine', `own ${OWNER}`, `shared ${OWNER}`],
+  ]);
+  assert.equal(await verifierOf(shared, 'app'), 'verifier of app');
 });
 
 test('a withdrawn password that returns to a running compute is replaced', async () => {

@@ -61,8 +61,13 @@ export class Withdrawals {
     const sessions = found.flatMap((each) => each.sessions);
     const isLive = ({ branch }: Login): boolean =>
       branch.deleted_at === null && metadata.byId('projects', branch.project_id)!.deleted_at === null;
-    const isInUse = (login: Login): boolean => isLive(login) && isProductionHome(login.branch);
     const mayDecide = ({ branch }: Login): boolean => request?.access.may('branch.connect', branch) === true;
+    // Another person may have set this password for the application of a shared branch.
+    const mayBeOthers = (login: Login): boolean =>
+      passwords.get(login.role.scram_verifier)?.isPresumed === true &&
+      mayDecide(login) &&
+      isShared(login.branch, holders);
+    const isInUse = (login: Login): boolean => isLive(login) && (isProductionHome(login.branch) || mayBeOthers(login));
     const contested = [...[...passwords.values()].map(({ logins }) => logins), ...sessions.map((login) => [login])]
       .map((logins) => logins.filter(isInUse))
       .filter((logins) => logins.every(mayDecide))
@@ -99,6 +104,9 @@ export class Withdrawals {
    */
   async commit<T>(change: () => T): Promise<T> {
     const { metadata, storage } = this.#parts.context;
+    const { records, catalogSync } = this.#parts.endpoints;
+    // A password that Strata has not read by now would be replaced without a choice.
+    await Promise.all(records.active().map(({ branch_id: id }) => catalogSync.look(id)));
     const result = metadata.transaction(change);
     await Promise.all([...this.#pending, storage.storeMetadata?.(UPLOAD_TIMEOUT_MS)]);
     return result;
@@ -139,6 +147,12 @@ export class Withdrawals {
     if (writer !== undefined)
       context.operations.inBackground(`restart of endpoint ${writer.id}`, endpoints.lifecycle.wake(writer.id));
   }
+}
+
+/** Returns true for a lasting branch that none of the holders owns. */
+function isShared(branch: BranchRow, holders: readonly Holder[]): boolean {
+  const owner = branch.owner_key_id === null ? branch.owner_name : nameOfKey(branch.owner_key_id);
+  return branch.expires_at === null && holders.every(({ name }) => owner !== name && owner !== `${name} (removed)`);
 }
 
 function unwithdrawnOf(name: string) {

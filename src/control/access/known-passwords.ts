@@ -5,7 +5,10 @@
 import { isDiscarded } from '../../postgres/auth/passwords.ts';
 import type { BranchRow, Metadata, RoleRow } from '../metadata/metadata.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
-import { isWithdrawn, isWithdrawnEverywhere } from './withdrawn-passwords.ts';
+import { isWithdrawn, isWithdrawnEverywhere, withdrawPassword } from './withdrawn-passwords.ts';
+
+/** The name in the records of seen passwords for those that Strata has read from Postgres. No user can have it. */
+const CATALOG = 'catalog read';
 
 /** Begins the name of a grant (personal-logins.ts), which stands in the records in place of a verifier. */
 export const GRANT_PREFIX = 'personal login ';
@@ -27,6 +30,8 @@ export interface KnownPassword {
   readonly verifier: string;
   /** The roles of users' branches, including deleted branches, that the password opens. */
   readonly logins: readonly Login[];
+  /** True if the holder has not seen the password, but may have set it with SQL. */
+  readonly isPresumed: boolean;
 }
 
 export interface Knowledge {
@@ -72,8 +77,11 @@ export function recordFormerPassword(metadata: Metadata, branch: BranchRow, role
     .selectAll()
     .where('project_id', '=', projectId)
     .where('branch_id', '=', id);
-  for (const seen of metadata.all(ofBranch.where('seen_at', '<=', role.updated_at))) {
-    if (isWithdrawnEverywhere(metadata, projectId, seen.scram_verifier)) continue;
+  const holders = metadata
+    .all(ofBranch.where('seen_at', '<=', role.updated_at))
+    .filter((seen) => !isWithdrawnEverywhere(metadata, projectId, seen.scram_verifier));
+  const read = { user_name: CATALOG, project_id: projectId, branch_id: null, seen_at: role.updated_at };
+  for (const seen of [read, ...holders]) {
     const row = { ...seen, scram_verifier: role.scram_verifier };
     metadata.run(
       db
@@ -81,6 +89,24 @@ export function recordFormerPassword(metadata: Metadata, branch: BranchRow, role
         .values(row)
         .onConflict((conflict) => conflict.doNothing()),
     );
+  }
+}
+
+/**
+ * Call it with the passwords of an earlier state of the branch. One that Strata has never read existed only between two
+ * reads, so it is withdrawn if any holder has lost access to the branch.
+ */
+export function withdrawUnread(metadata: Metadata, branch: BranchRow, verifiers: readonly string[]): void {
+  const { id, project_id: projectId } = branch;
+  const seen = db.selectFrom('seen_passwords').select('scram_verifier').where('project_id', '=', projectId);
+  const withdrawn = db.selectFrom('withdrawn_passwords').select('scram_verifier').where('project_id', '=', projectId);
+  // A record without a time can be of any branch.
+  const ofBranch = seen.where((eb) => eb('branch_id', '=', id).or('seen_at', 'is', null));
+  if (branch.kind !== 'branch' || !metadata.has(ofBranch.where('scram_verifier', 'in', withdrawn))) return;
+  for (const verifier of verifiers.filter((each) => mayBeSetWithSql(metadata, projectId, each))) {
+    const roles = db.selectFrom('roles').select('name').where('scram_verifier', '=', verifier);
+    const isRead = metadata.has(roles) || metadata.has(seen.where('scram_verifier', '=', verifier));
+    if (!isRead) withdrawPassword(metadata, projectId, verifier);
   }
 }
 
@@ -101,7 +127,8 @@ export function knowledgeOf(metadata: Metadata, holder: Holder, projectIds?: rea
     const opened = [...logins.map(({ branch }) => branch), ...(shown === undefined ? [] : [shown])];
     const lost = opened.filter((branch) => !keeps(branch));
     if (opened.length > 0 && lost.length === 0) continue;
-    passwords.set(verifier, { projectId, verifier, logins });
+    const isPresumed = shownId === null && mayBeSetWithSql(metadata, projectId, verifier);
+    passwords.set(verifier, { projectId, verifier, logins, isPresumed });
     for (const { id } of lost) reached.set(id, Math.min(reached.get(id) ?? Infinity, seenAt ?? 0));
     // The proxy ends the sessions of a personal login.
     if (verifier.startsWith(GRANT_PREFIX)) continue;
@@ -118,7 +145,8 @@ export function knowledgeOf(metadata: Metadata, holder: Holder, projectIds?: rea
       // A password that any branch had before that time is not the holder's work.
       if (setAt < sinceMs || metadata.all(rolesWith(verifier)).some((role) => role.updated_at < sinceMs)) continue;
       const logins = loginsWith(metadata, projectId, verifier);
-      if (logins.length > 0 || canLogIn === 0) passwords.set(verifier, { projectId, verifier, logins });
+      if (logins.length > 0 || canLogIn === 0)
+        passwords.set(verifier, { projectId, verifier, logins, isPresumed: true });
     }
   }
   return { passwords: [...passwords.values()], sessions };

@@ -18,7 +18,7 @@ import {
 } from '../../api/control.ts';
 import { StrataError } from '../../base/errors.ts';
 import { DISCARDED_VERIFIER, isDiscarded, newPassword, scramVerifier } from '../../postgres/auth/passwords.ts';
-import { mayBeSetWithSql, recordFormerPassword } from '../access/known-passwords.ts';
+import { mayBeSetWithSql, recordFormerPassword, withdrawUnread } from '../access/known-passwords.ts';
 import { isWithdrawn, withdrawnRoles, withdrawPassword } from '../access/withdrawn-passwords.ts';
 import type { ControlContext } from '../core/context.ts';
 import { DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
@@ -449,6 +449,14 @@ export class Catalog {
   async replaceWithdrawn(branchId: string, found: ClusterCatalog, applied: CatalogSpec): Promise<boolean> {
     const { metadata } = this.#context;
     const branch = metadata.byId('branches', branchId)!;
+    const verifiers = found.roles.map((role) => role.scramVerifier);
+    const isRestored = branch.catalog_is_seen === 0 && branch.last_reset_at !== null && applied.passwords.length > 0;
+    // After a recovery, a withdrawn password shows that the state is older than the withdrawal.
+    if (
+      isRestored ||
+      found.roles.some((role) => !role.cannotLogIn && isWithdrawn(metadata, branch, role.scramVerifier))
+    )
+      withdrawUnread(metadata, branch, verifiers);
     // The metadata has not followed Postgres since the withdrawal (catalog-observer.ts). So a password that it lacks
     // was set when the holder's sessions were still open.
     const expected = this.roles(branchId).map((role) => role.scram_verifier);
