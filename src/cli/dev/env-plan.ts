@@ -12,6 +12,7 @@ import { type DevSettings, SETTINGS_FILE } from './settings.ts';
 const STRONGEST_FILE = '.env.development.local';
 /** The files that common frameworks read in development. */
 const USUAL_FILES = ['.env', '.env.local', '.env.development', STRONGEST_FILE, 'prisma/.env'];
+const TEST_FILES = ['test', 'testing', 'e2e', 'integration'].flatMap((mode) => [`.env.${mode}`, `.env.${mode}.local`]);
 
 export interface EnvPlan {
   /** The values for the env file. */
@@ -35,7 +36,12 @@ export async function planEnvFiles(
   const { directory, variables } = settings;
   const directories = directoriesOf(worktree);
   const filesIn = (folder: string, below = '') =>
-    USUAL_FILES.map((name) => ({ folder, name: join(below, name), file: join(folder, below, name) }));
+    [...USUAL_FILES, ...TEST_FILES].map((name) => ({
+      folder,
+      name: join(below, name),
+      file: join(folder, below, name),
+      isForTests: TEST_FILES.includes(name),
+    }));
   // A package without its own settings belongs to this application.
   const packages = packagesBelow(directory, (each) => existsSync(join(each, SETTINGS_FILE)));
   const usual = [
@@ -46,7 +52,8 @@ export async function planEnvFiles(
     .filter(({ file }) => realpathSync.native(file) !== path)
     .map((each) => ({ ...each, values: readEnvFile(each.file) }));
   const present = readEnvFile(path);
-  const redirection = new Redirection(url, [shell, present, ...usual.map(({ values }) => values)], variables);
+  const sources = [shell, present, ...usual.filter(({ isForTests }) => !isForTests).map(({ values }) => values)];
+  const redirection = new Redirection(url, sources, variables);
   const toUri = (names: readonly string[]) => Object.fromEntries(names.map((name) => [name, uri]));
   const changesOf = (source: Variables) => ({
     ...redirection.of(source),
@@ -55,13 +62,15 @@ export async function planEnvFiles(
   const own = { ...redirection.of(present), ...toUri(variables) };
   const others = new Map<string, Record<string, string>>();
   const obstacles: string[] = [];
-  for (const { folder, name, file, values } of usual) {
-    const changes = changesOf(values);
+  for (const { folder, name, file, values, isForTests } of usual) {
+    const changes = isForTests ? redirection.ofTests(values) : changesOf(values);
     const [variable] = Object.keys(changes);
     if (variable === undefined) continue;
     const shown = relative(worktree.root, file);
     if (folder !== directory) obstacles.push(`${shown} sets ${variable}: put a ${SETTINGS_FILE} beside it`);
     else if (!(await isTracked(worktree, shown))) others.set(name, changes);
+    else if (isForTests)
+      obstacles.push(`${shown} sets ${variable}, and git tracks that file: move the line to an untracked file`);
     else if (isOverridden(name, relative(directory, path), directory)) Object.assign(own, { ...changes, ...own });
     else {
       const next = `remove the line, or set "env_file" in ${SETTINGS_FILE} to a file that your tools prefer`;

@@ -53,6 +53,8 @@ export class Redirection {
   readonly #passwords: readonly string[] = [];
   /** The names of all sources, because a group can be spread over several. */
   readonly #names: readonly string[];
+  readonly #sources: readonly Variables[];
+  readonly #ownNames: readonly string[];
 
   /** `sources` are the environment and the env files. `ownNames` are further names of the application's database. */
   constructor(url: string, sources: readonly Variables[], ownNames: readonly string[] = []) {
@@ -62,17 +64,9 @@ export class Redirection {
     this.#names = [
       ...new Set(sources.flatMap((source) => Object.keys(source).filter((name) => source[name] !== undefined))),
     ];
-    const found = sources.flatMap((source) =>
-      this.#entries(source).flatMap(([name, value]) => {
-        const group = groupOf(source, name, this.#names);
-        if (group === undefined) {
-          return placesIn(value).map((place) => ({ place, isOriginal: isUsual(name) || ownNames.includes(name) }));
-        }
-        // libpq's variables are often the defaults for a server that has nothing to do with the application.
-        const isOriginal = group.isUsual && group.prefix !== 'PG';
-        return isOriginal || group.isDatabase ? [{ place: group.place, isOriginal }] : [];
-      }),
-    );
+    this.#sources = sources;
+    this.#ownNames = ownNames;
+    const found = sources.flatMap((source) => this.#placesOf(source));
     this.#originals = found.flatMap(({ place, isOriginal }) => (isOriginal ? [place] : []));
     this.#passwords = found
       .flatMap(({ place }) => (this.#isRelated(place) ? [place.password] : []))
@@ -137,6 +131,44 @@ export class Redirection {
     return Object.fromEntries(this.#entries(changes));
   }
 
+  /**
+   * Like `of`, for a file that only tests read. Tests erase their database, so a server for tests stays, and another
+   * database of the application's server stays another database.
+   */
+  ofTests(source: Variables): Record<string, string> {
+    const found = this.#placesOf(source).filter(({ place, isOriginal }) => isOriginal || this.#isRelated(place));
+    const first = found.find(({ place }) => !this.#isForTests(place));
+    if (first === undefined) return {};
+    const url = new URL(this.#copy);
+    url.pathname = `/${encodeURIComponent(this.#databaseFor('', first.place))}`;
+    const kept = found.flatMap(({ name, place }) => (this.#isForTests(place) ? name : []));
+    const rest = Object.fromEntries(Object.entries(source).filter(([name]) => !kept.includes(name)));
+    return new Redirection(url.href, [...this.#sources, rest], this.#ownNames).of(rest);
+  }
+
+  #placesOf(source: Variables): { name: string; place: Place; isOriginal: boolean }[] {
+    return this.#entries(source).flatMap(([name, value]) => {
+      const group = groupOf(source, name, this.#names);
+      if (group === undefined) {
+        return placesIn(value).map((place) => ({
+          name,
+          place,
+          isOriginal: isUsual(name) || this.#ownNames.includes(name),
+        }));
+      }
+      // libpq's variables are often the defaults for a server that has nothing to do with the application.
+      const isOriginal = group.isUsual && group.prefix !== 'PG';
+      return isOriginal || group.isDatabase ? [{ name, place: group.place, isOriginal }] : [];
+    });
+  }
+
+  #isForTests(place: Place): boolean {
+    // A host name without a domain is usually that of a container.
+    const isNear = isLocal(place) || !place.host.includes('.');
+    const isNamed = /test/i.test(place.database);
+    return this.#isRelated(place) ? isNear && isNamed && !this.#isOfPlatform(place) : isNear || isNamed;
+  }
+
   #entries(source: Variables): [string, string][] {
     return Object.entries(source).filter(
       (entry): entry is [string, string] => entry[1] !== undefined && !this.keeps(entry[0]),
@@ -174,13 +206,18 @@ export class Redirection {
     return forDriver(this.#copy.href, JDBC_NAMES.includes(name.toUpperCase()) ? 'jdbc' : 'psql');
   }
 
+  #isOfPlatform(place: Place): boolean {
+    if (place.namesEndpoint || isEndpointAddress(place.host)) return true;
+    const own = this.#place;
+    // The pooled port follows the direct one by default.
+    if (isLocal(place)) return isLocal(own) && [0, 1].includes(Number(place.port) - Number(own.port));
+    return domainOf(place) === domainOf(own);
+  }
+
   #isRelated(place: Place): boolean {
-    if (place.namesEndpoint || isEndpointAddress(place.host) || this.#passwords.includes(place.password)) return true;
+    if (this.#isOfPlatform(place) || this.#passwords.includes(place.password)) return true;
     const own = this.#place;
     if (place.user === own.user && place.database === own.database && own.database !== 'postgres') return true;
-    // The pooled port follows the direct one by default.
-    if (isLocal(place) && isLocal(own) && [0, 1].includes(Number(place.port) - Number(own.port))) return true;
-    if (!isLocal(place) && domainOf(place) === domainOf(own)) return true;
     return this.#originals.some((original) =>
       // A server on this machine holds the databases of many applications.
       isLocal(place)

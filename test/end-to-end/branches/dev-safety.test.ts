@@ -139,7 +139,11 @@ describe('the safety of strata dev', { skip: noGit }, () => {
     );
     assert.equal(eva.read('.env.local'), 'POSTGRES_URL=production\n');
     eva.write('strata.json', '{ "env_file": ".env.development.local" }');
+    const ofTests = 'DATABASE_URL=postgresql://localhost:1/shop_test\n';
+    eva.write('.env.test', ofTests);
+    eva.write('.env.test.local', `DATABASE_URL=${platform.connectionString}\n`);
     await devIn(eva, '.');
+    assert.deepEqual([eva.read('.env.test'), eva.url('.env.test.local')], [ofTests, eva.url('.env.development.local')]);
     const literal = /^DATABASE_URL=(.*)/m.exec(eva.read('.env.development.local'))![1]!;
     assert(eva.read('.env.development.local').includes(`DIRECT_URL=${literal}\n`));
     for (const name of ['.env.local', 'prisma/.env', 'apps/web/.env'])
