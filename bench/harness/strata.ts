@@ -120,7 +120,16 @@ export class BenchedPlatform {
     renameSync(join(dataDir, 'recovery-key'), keyFile);
     await this.#platform.destroy();
     return async (url, env) => {
-      const args = ['recover', '--object-store', url, '--key-file', keyFile, '--data-dir', dataDir, '--yes'];
+      const args = [
+        'recover',
+        '--object-store',
+        url,
+        '--key-file',
+        keyFile,
+        '--data-dir',
+        dataDir,
+        '--accept-takeover',
+      ];
       await runCommand(args, { ...process.env, ...env }).finally(() => rmSync(keyFile));
       await this.start();
     };

@@ -31,7 +31,7 @@ export interface ClusterInitOptions {
   readonly recovery?: ClusterRecovery | undefined;
 }
 
-export type ClusterRecovery = Pick<RecoveryRequest, 'recoveryKey' | 'isConfirmed' | 'acceptsDamage'>;
+export type ClusterRecovery = Pick<RecoveryRequest, 'recoveryKey' | 'acceptsTakeover' | 'acceptsDamage'>;
 
 export interface InitializedCluster {
   readonly apiKeyFile: string;

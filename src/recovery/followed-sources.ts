@@ -1,7 +1,8 @@
 /** Marks the slots of followed sources as taken over, before the previous platform can return and read them. */
 import { join } from 'node:path';
 import type { Client } from 'pg';
-import { StrataError, toStrataError } from '../base/errors.ts';
+import { RiskError } from '../api/access/risks.ts';
+import { toStrataError } from '../base/errors.ts';
 import { within } from '../base/time-limit.ts';
 import { PASSWORD_KEY_FILE_NAME, SecretBox } from '../control/core/secrets.ts';
 import { FollowRecords } from '../control/follow/follow-records.ts';
@@ -21,11 +22,10 @@ export async function rejectSlotsInUse(metadata: Metadata, dataDirectory: string
   const slots = await Promise.all(follows.map(read));
   const used = follows.find((_, index) => slots[index]?.isActive);
   if (used === undefined) return;
-  throw new StrataError(
-    'conflict',
-    `a platform still reads the slot ${used.id} in ${used.source_label}: stop that platform first, ` +
-      'test with "strata recover --drill" instead, or confirm with --yes that this recovery takes the slot from it',
-  );
+  const message =
+    `a platform still reads the slot ${used.id} in ${used.source_label}, and this recovery takes the slot from it: ` +
+    'stop that platform first, or test with "strata recover --drill" instead';
+  throw new RiskError([{ name: 'accept_takeover', message }]);
 }
 
 /** Returns warnings. A drill must not call this. */

@@ -4,8 +4,9 @@
  */
 import { mkdtempDisposableSync, readdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { RiskError } from '../api/access/risks.ts';
 import type { RecoveryReport, RecoveryRequest } from '../api/recovery/report.ts';
-import { StrataError } from '../base/errors.ts';
 import { pauseForTest } from '../base/process/test-pause.ts';
 import type { StoreAccess } from '../base/store-access.ts';
 import { Metadata, STATE_FILE_NAME } from '../control/metadata/metadata.ts';
@@ -28,6 +29,7 @@ import { checkTimelines, recoverTimelines } from './timelines.ts';
 
 const OWNERSHIP_CLUSTER_VERSION = 12;
 const SCRATCH_PREFIX = 'recovery-check-';
+const POLL_MS = 1000;
 
 export async function recoverDirectory(request: RecoveryRequest): Promise<RecoveryReport> {
   const url = absoluteLocation(request.objectStore);
@@ -44,7 +46,7 @@ async function recover(request: RecoveryRequest): Promise<RecoveryReport> {
   const unowned = await openObjectStore(url, { access: { overlayDirectory }, retry: START_RETRY });
   const keys = await openKeyring(unowned, request.recoveryKey);
   const { dataKey } = keys;
-  if (!request.isConfirmed) await rejectInUse(unowned);
+  if (!request.acceptsTakeover) await rejectInUse(unowned, progress);
   using target = await openTarget(request.dataDirectory);
   if (overlayDirectory === undefined) {
     progress('checking the metadata and the WAL');
@@ -65,21 +67,29 @@ async function recover(request: RecoveryRequest): Promise<RecoveryReport> {
   return report;
 }
 
-async function rejectInUse(store: ObjectStore): Promise<void> {
-  const heartbeat = await lastHeartbeat(store);
-  if (heartbeat === undefined || heartbeat.isStopped || Date.now() - heartbeat.atMs >= IN_USE_MS) return;
-  throw new StrataError(
-    'conflict',
-    `the object store ${store.description} is in use (last heartbeat at ${new Date(heartbeat.atMs).toISOString()}): ` +
-      'stop its platform first, or confirm with --yes that this recovery replaces that platform permanently',
-  );
+/** A platform that has just crashed looks like a running one, until it has missed its heartbeats. */
+async function rejectInUse(store: ObjectStore, progress: RecoveryRequest['progress']): Promise<void> {
+  const first = await lastHeartbeat(store);
+  if (first === undefined || first.isStopped) return;
+  const endMs = Math.min(first.atMs, Date.now()) + IN_USE_MS;
+  if (Date.now() < endMs) progress('checking that the previous platform has stopped');
+  while (Date.now() < endMs) {
+    await sleep(POLL_MS);
+    const { atMs, isStopped } = (await lastHeartbeat(store)) ?? first;
+    if (isStopped) return;
+    if (atMs === first.atMs) continue;
+    const message =
+      `the object store ${store.description} is in use (last heartbeat at ${new Date(atMs).toISOString()}): ` +
+      'stop its platform first, or this recovery replaces that platform permanently';
+    throw new RiskError([{ name: 'accept_takeover', message }]);
+  }
 }
 
 /** The claim stops the previous platform for ever, so a recovery that cannot succeed must fail before it. */
 async function checkStore(
   store: ObjectStore,
   keys: Keys,
-  { dataDirectory, isConfirmed, acceptsDamage }: RecoveryRequest,
+  { dataDirectory, acceptsTakeover, acceptsDamage }: RecoveryRequest,
 ): Promise<void> {
   // An interrupted attempt leaves its copy of the secrets.
   for (const name of readdirSync(dataDirectory).filter((each) => each.startsWith(SCRATCH_PREFIX))) {
@@ -91,13 +101,13 @@ async function checkStore(
   const obstacle = clusterVersionObstacle(metadata, OWNERSHIP_CLUSTER_VERSION);
   try {
     if (!acceptsDamage) rejectDamage([...damage, ...(await checkTimelines(store, metadata))], 'before-claim');
-    if (!isConfirmed) await rejectSlotsInUse(metadata, scratch.path);
+    if (!acceptsTakeover) await rejectSlotsInUse(metadata, scratch.path);
   } finally {
     metadata.close();
   }
-  if (obstacle === undefined || isConfirmed) return;
+  if (obstacle === undefined || acceptsTakeover) return;
   const problem = "the cluster's upgrade was not finalized, and nodes of an earlier release do not notice a recovery";
-  throw new StrataError('conflict', `${problem}: stop all nodes, and confirm with --yes`);
+  throw new RiskError([{ name: 'accept_takeover', message: `${problem}: stop all nodes first` }]);
 }
 
 /** Reads the metadata before the timelines, so that storage is ahead if the previous platform is still uploading. */

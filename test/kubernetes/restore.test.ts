@@ -87,7 +87,7 @@ test('a release is recovered from its bucket alone, and writes backups to a seco
   const { environment, helmArgs } = await createStorage(release);
   const [env, backups] = [{ ...process.env, ...environment }, environment['STRATA_OBJECT_STORE']!];
   const source = ['--object-store', objectStore, '--key-file', join(directory, 'control/recovery-key')];
-  await run(executable, ['cluster', 'recover', '--yes', ...source, '--data-dir', control], { env });
+  await run(executable, ['cluster', 'recover', '--accept-takeover', ...source, '--data-dir', control], { env });
   await storeKeys(control);
   await createCertificate();
   const urls = [`--set-literal=objectStore.url=${objectStore}`, `--set-literal=backup.url=${backups}`];

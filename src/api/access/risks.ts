@@ -22,6 +22,7 @@ export const RISKS = {
   accept_notes: { help: 'cut over although the branch lacks what the notes of its status name' },
   accept_open_rows: { help: 'let developers and project keys read the rows' },
   accept_replaced: { help: 'confirm that the rules still fit after columns or tables were renamed or replaced' },
+  accept_takeover: { help: 'permanently replace the previous platform, although it may still be running' },
   accept_unsaved_key: { help: 'encrypt the backup although no saved copy of the recovery key is confirmed' },
   confirm_unreverted: { help: 'confirm that no earlier script has reverted these rows' },
   confirm_unverified: { help: 'confirm the changes that the review could not verify' },

@@ -8,7 +8,7 @@ export interface RecoveryRequest {
   /** If set, all changes of the object store go to this directory instead, so that its owner is not affected. */
   readonly overlayDirectory?: string;
   /** True if the operator has confirmed that a platform which still uses the object store is to be replaced. */
-  readonly isConfirmed: boolean;
+  readonly acceptsTakeover: boolean;
   /** True if the operator abandons the data that corrupt or missing objects make unreadable. */
   readonly acceptsDamage?: boolean;
   readonly progress: (text: string) => void;

@@ -17,6 +17,7 @@ import { formatFields } from '../../base/format.ts';
 import { readKeyFile } from '../../base/trust/recovery-key-file.ts';
 import { type CliContext, type CommonOptions, outputOption, show } from '../client/context.ts';
 import { helpText } from '../client/help.ts';
+import { ignoredYesOption, riskOption, withConsent } from '../client/consent.ts';
 import { notEmpty } from '../client/numbers.ts';
 import { reportText } from './recovery-text.ts';
 import { controlAddresses, dataDirOption, proxyAddressOption, readToken } from './run.ts';
@@ -36,7 +37,7 @@ interface InitFlags extends HostFlags {
   readonly objectStore: string;
   readonly encrypt?: boolean;
   readonly keyFile?: string;
-  readonly yes?: true;
+  readonly acceptTakeover?: true;
   readonly acceptLoss?: true;
   readonly domain?: string;
   readonly proxyAddress?: ServiceAddress;
@@ -81,7 +82,8 @@ function recoverCommand(context: CliContext, tools: ClusterTools): Command {
   const command = new Command('recover')
     .description('create a new cluster from the bucket of a lost cluster or machine')
     .requiredOption('--key-file <file>', 'file that contains the recovery key; - reads standard input', notEmpty)
-    .option('--yes', 'confirm the recovery even if a platform still uses the bucket')
+    .addOption(riskOption('accept_takeover'))
+    .addOption(ignoredYesOption())
     .option('--accept-loss', 'continue if objects are corrupt or missing, and abandon the data that needs them')
     .addHelpText('after', helpText('cluster recover --host 10.0.0.1 --object-store s3://db --key-file key'));
   return withSetup(command, context, tools, 'bucket of the lost platform');
@@ -135,7 +137,7 @@ function withSetup(
       if (!state) throw new CliError('a cluster keeps its metadata in Postgres: set STRATA_STATE or --state', 2);
       const recovery = flags.keyFile && {
         recoveryKey: await readKeyFile(flags.keyFile),
-        isConfirmed: flags.yes === true,
+        acceptsTakeover: flags.acceptTakeover === true,
         acceptsDamage: flags.acceptLoss === true,
       };
       const cluster = {
@@ -154,7 +156,13 @@ function withSetup(
       if (hasHostFlags) throw new CliError('--roles, --foreground and --proxy-address need --host', 2);
       if (dataDir === undefined)
         throw new CliError('set --host to set up this host, or --data-dir for only the keys', 2);
-      const { apiKeyFile, certificateFile, recovery: report } = await tools.init({ ...cluster, dataDir });
+      const {
+        apiKeyFile,
+        certificateFile,
+        recovery: report,
+      } = await withConsent(flags.acceptTakeover === true, (acceptsTakeover) =>
+        tools.init({ ...cluster, ...(recovery && { recovery: { ...recovery, acceptsTakeover } }), dataDir }),
+      );
       // With --host, the operator sees only the standard error of this step.
       if (report !== undefined && flags.output !== 'json') context.printError(`${reportText(report)}\n`);
       show(context, flags, { api_key_file: apiKeyFile, certificate_file: certificateFile, recovery: report }, () =>

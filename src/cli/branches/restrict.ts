@@ -1,8 +1,8 @@
 /** `strata branches restrict | unrestrict | exposed`. */
-import { type Command, Option } from 'commander';
+import type { Command } from 'commander';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import { formatTable } from '../../base/format.ts';
-import { withRisks } from '../client/consent.ts';
+import { ignoredYesOption, withRisks } from '../client/consent.ts';
 import { type CliContext, openProject, projectCommand, type ProjectOptions, show } from '../client/context.ts';
 import { findBranch } from '../client/entities.ts';
 
@@ -45,7 +45,7 @@ export function unrestrictCommand(context: CliContext): Command {
   return withRisks(command, 'accept_open_rows')
     .argument('<branch>', 'name or ID of the branch')
     .option('--unprotect', 'also remove its protection, so that it can be deleted')
-    .addOption(new Option('--yes').hideHelp())
+    .addOption(ignoredYesOption())
     .action(async (wanted: string, { unprotect, ...options }: ProjectOptions & { readonly unprotect?: true }) => {
       const { api, project } = await openProject(context, options);
       const { branch } = await api.request('PATCH /projects/:project/branches/:branch', {

@@ -234,7 +234,7 @@ export function snapshotsCommand(context: CliContext, ask: () => Ask = terminalA
     .addCommand(rename)
     .addCommand(remove)
     .addCommand(withRowRisks(restore))
-    .addCommand(withRisks(finalize, 'accept_lockout'))
+    .addCommand(withRisks(finalize, 'accept_lockout', 'accept_new_passwords'))
     .addCommand(schedule)
     .addHelpText('after', '\nExample:\n  $ strata snapshots create before-release');
 }

@@ -9,11 +9,12 @@ import {
   type Risk,
   RISK_NAMES,
   type RiskName,
+  risksOf,
 } from '../../api/access/risks.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { publicCode } from '../../base/errors.ts';
 import { quoteForShell } from '../../base/format.ts';
-import type { Ask } from './ask.ts';
+import { type Ask, terminalAsk } from './ask.ts';
 import { printable } from './follow-text.ts';
 
 export function riskOption(name: RiskName): Option {
@@ -34,6 +35,23 @@ export function withHiddenRisks(command: Command): Command {
 export function withRisks(command: Command, ...names: readonly RiskName[]): Command {
   for (const name of names) command.options.find(({ long }) => long === flagOf(name))!.hideHelp(false);
   return command;
+}
+
+/** For a command that has no confirmation, but to which scripts pass `--yes`. */
+export function ignoredYesOption(): Option {
+  return new Option('--yes').hideHelp();
+}
+
+/** Runs an operation that calls no platform, and has one risk. Repeats it if the user accepts that risk when asked. */
+export async function withConsent<T>(isAccepted: boolean, run: (isAccepted: boolean) => Promise<T>): Promise<T> {
+  try {
+    return await run(isAccepted);
+  } catch (error) {
+    const risks = risksOf(error);
+    if (risks === undefined) throw error;
+    await askConsent(risks, terminalAsk());
+    return run(true);
+  }
 }
 
 /** Returns the risks that a command's parsed options accept. */

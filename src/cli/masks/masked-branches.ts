@@ -1,12 +1,12 @@
 /** `strata branches create --masked` and `strata branches refresh`. */
-import { type Command, Option } from 'commander';
+import type { Command } from 'commander';
 import { risksOf } from '../../api/access/risks.ts';
 import { lookUpBranch } from '../../api/client/lookup.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatFields, quoteForShell } from '../../base/format.ts';
-import { withRisks } from '../client/consent.ts';
+import { ignoredYesOption, withRisks } from '../client/consent.ts';
 import {
   type CliContext,
   openProject,
@@ -92,7 +92,7 @@ export function refreshCommand(context: CliContext): Command {
     .option('--rules <file>', 'use these rules from now on; a change other than to "keep" causes a full copy')
     .option('--full', 'copy everything again, instead of applying the changes')
     .option('--reread-reference', 'read the reference of the rules again, after it got new migrations or seeds')
-    .addOption(new Option('--yes', 'has no effect').hideHelp())
+    .addOption(ignoredYesOption())
     .action(async (wanted: string, options: RefreshOptions) => {
       const file = options.rules === undefined ? undefined : await readRules(context, options.rules);
       const { api, project } = await openProject(context, options);

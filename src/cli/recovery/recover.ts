@@ -8,6 +8,7 @@ import { formatAgo, formatCount, formatTable, quoteForShell } from '../../base/f
 import { readKeyFile } from '../../base/trust/recovery-key-file.ts';
 import { backupLocation } from '../admin/backup-options.ts';
 import { reportText } from '../admin/recovery-text.ts';
+import { ignoredYesOption, riskOption, withConsent } from '../client/consent.ts';
 import { notEmpty } from '../client/numbers.ts';
 import { type CliContext, type CommonOptions, outputOption, show } from '../client/context.ts';
 import { type CommandHelp, helpText } from '../client/help.ts';
@@ -28,7 +29,7 @@ interface GivenOptions extends CommonOptions {
   readonly backup?: string;
   readonly backupId?: string;
   readonly list?: true;
-  readonly yes?: true;
+  readonly acceptTakeover?: true;
   readonly acceptLoss?: true;
 }
 
@@ -51,7 +52,8 @@ export function recoverCommand(context: CliContext, tools: RecoveryTools): Comma
     .option('--object-store <url>', 'object store of the lost platform', notEmpty)
     .option('--key-file <file>', 'file that contains the recovery key; - reads standard input', notEmpty)
     .option('--data-dir <directory>', 'new data directory (default: STRATA_DATA_DIR, else .strata)')
-    .option('--yes', 'confirm the recovery even if a platform still uses the object store')
+    .addOption(riskOption('accept_takeover'))
+    .addOption(ignoredYesOption())
     .option('--accept-loss', 'continue if objects are corrupt or missing, and abandon the data that needs them')
     .addOption(
       new Option('--drill', 'only try the recovery in a temporary directory, and check each branch').conflicts(
@@ -76,11 +78,9 @@ export function recoverCommand(context: CliContext, tools: RecoveryTools): Comma
         throw new CliError('nothing to recover from: specify --object-store or --backup', 2);
       const request = { ...(await commonRequest(context, options)), objectStore };
       if (options.drill) return drill(context, tools, options, request);
-      const report = await tools.recover({
-        ...request,
-        isConfirmed: options.yes === true,
-        acceptsDamage: options.acceptLoss === true,
-      });
+      const report = await withConsent(options.acceptTakeover === true, (acceptsTakeover) =>
+        tools.recover({ ...request, acceptsTakeover, acceptsDamage: options.acceptLoss === true }),
+      );
       const next = `Now start the platform, with your usual options: ${startLine(report.data_directory)}`;
       show(context, options, report, () => `${reportText(report)}\n\n${next}`);
     });

@@ -7,6 +7,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { formatAgo, formatCount, formatTable } from '../../base/format.ts';
 import { isLocalUrl } from '../../base/net/addresses.ts';
 import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
+import { ignoredYesOption } from '../client/consent.ts';
 import {
   type CliContext,
   type CommonOptions,
@@ -109,7 +110,7 @@ function setRoleCommand(context: CliContext): Command {
   return withPasswordChoice(projectCommand('set-role', description, 'users set-role ada maintainer'))
     .argument('<name>', NAME)
     .addArgument(new Argument('<role>', 'the new role; a role in a project replaces the admin role').choices(ROLES))
-    .option('--yes', 'has no effect, because this command asks for no confirmation')
+    .addOption(ignoredYesOption())
     .action(async (name: string, role: Role, options: ConfirmedOptions) => {
       const { api } = openPlatform(context, options);
       assertAdminOfAll(role, options);

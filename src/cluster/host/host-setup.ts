@@ -145,7 +145,7 @@ async function initializeAs(user: RoleUser | undefined, dataDir: string, options
     'recover',
     '--key-file',
     '-',
-    ...(recovery.isConfirmed ? ['--yes'] : []),
+    ...(recovery.acceptsTakeover ? ['--accept-takeover'] : []),
     ...(recovery.acceptsDamage ? ['--accept-loss'] : []),
   ];
   const args = [

@@ -213,7 +213,8 @@ export class RestrictedRows {
       return false;
     }
     if (branch.state === 'init' || branch.protected + branch.is_default === 0) {
-      if (isAsked && !isUnused) requireAccepted(lockoutRisks(metadata, from, [branch]));
+      const lockout = isAsked && !isUnused ? lockoutRisks(metadata, from, [branch]) : undefined;
+      if (lockout !== undefined) requireAccepted(lockout.length > 0 ? lockout : this.#passwordRisks(branch, from));
       return true;
     }
     throw new StrataError(
@@ -222,6 +223,14 @@ export class RestrictedRows {
         `rows of the restricted branch ${from}: restrict it first with ` +
         `"strata branches restrict ${quoteForShell(branch.name)}", or specify --open if the command has it`,
     );
+  }
+
+  /** An application can be using a branch that does not expire, once one of its endpoints has run. */
+  #passwordRisks({ id, name, expires_at: expiresAt }: BranchRow, from: string): Risk[] {
+    const hasRun = this.#endpoints.records.allOfBranch(id).some((each) => each.last_active !== null);
+    if (expiresAt !== null || !hasRun) return [];
+    const message = `branch ${name} becomes restricted for the rows of ${from}, so its connection strings stop working`;
+    return [{ name: 'accept_new_passwords', subject: id, message }];
   }
 
   #isOpened(branch: BranchRow): boolean {

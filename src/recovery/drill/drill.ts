@@ -44,7 +44,7 @@ async function attempt(
   const cleanup = new Cleanup();
   try {
     const places = createDirectories(cleanup);
-    const recovered = await recoverDirectory({ ...request, ...places, isConfirmed: true, acceptsDamage: true });
+    const recovered = await recoverDirectory({ ...request, ...places, acceptsTakeover: true, acceptsDamage: true });
     const { data_directory: _directory, owner_epoch: _epoch, ...report } = recovered;
     const missing = await findMissingLayers(request, places.overlayDirectory);
     const unreadyIds = isolate(places.dataDirectory);

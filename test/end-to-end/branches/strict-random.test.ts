@@ -59,7 +59,11 @@ const COMMANDS: Readonly<Record<string, (step: Step) => Promise<unknown>>> = {
     const path = `/merge_requests/${made.merge_request.number}`;
     const { text } = await team.send('maintainer', 'POST', `${path}/review`, {});
     const { review_id } = JSON.parse(text) as { review_id?: string };
-    await team.send('maintainer', 'POST', `${path}/approve`, { review_id, accept_lockout: true });
+    await team.send('maintainer', 'POST', `${path}/approve`, {
+      review_id,
+      accept_lockout: true,
+      accept_new_passwords: [source],
+    });
     return call('GET', path);
   },
   async snapshot({ call, random, name, target, source }) {
@@ -126,7 +130,7 @@ for (let seed = SEED; seed < SEED + rounds(1, 10); seed++) {
             who,
             method,
             path,
-            method === 'GET' ? undefined : { ...body, accept_lockout: true },
+            method === 'GET' ? undefined : { ...body, accept_lockout: true, accept_new_passwords: [target.id] },
           );
           return status < 300 && text !== '' ? (JSON.parse(text) as T) : undefined;
         };

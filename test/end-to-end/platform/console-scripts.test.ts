@@ -155,6 +155,10 @@ describe('the console guards a restricted branch in strict mode', { skip: noChro
       await button('Restore rows… of people').click();
       await maintainer.getByLabel('Open these rows to developers').setChecked(opens);
       await button('Restore rows').click();
+      if (!opens) {
+        await maintainer.getByLabel(/its connection strings stop working/).check();
+        await button('Accept and continue').click();
+      }
       await button('Restore rows… of people').waitFor({ state: 'detached' });
     };
     const newest = 'SELECT max(id) FROM people';

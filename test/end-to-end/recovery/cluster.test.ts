@@ -64,7 +64,7 @@ void describe('a cluster is recovered from its bucket alone', { skip: noMinio },
       const args = [
         'cluster',
         'recover',
-        '--yes',
+        '--accept-takeover',
         '--accept-loss',
         '--object-store',
         lost.objectStoreUrl(),
@@ -136,7 +136,7 @@ void describe('a cluster is recovered from its bucket alone', { skip: noMinio },
     context.after(() => unconfirmed.child.kill());
     await unconfirmed.exited;
     assert.match(unconfirmed.output, /is in use/);
-    const confirmed = cluster.spawn('next', [...args, '--yes'], env);
+    const confirmed = cluster.spawn('next', [...args, '--accept-takeover'], env);
     context.after(() => confirmed.child.kill() && confirmed.exited);
     await confirmed.printed(/second +main[^]*cluster join/);
   });

@@ -26,7 +26,15 @@ async function loseAndRecover(lost: TestCluster, cleanup: AsyncDisposableStack):
   await killAll(lost);
 
   const setUp = async (empty: TestCluster): Promise<void> => {
-    const args = ['cluster', 'recover', '--yes', '--object-store', lost.objectStoreUrl(), '--key-file', keyFile];
+    const args = [
+      'cluster',
+      'recover',
+      '--accept-takeover',
+      '--object-store',
+      lost.objectStoreUrl(),
+      '--key-file',
+      keyFile,
+    ];
     const command = empty.spawn('control', args, { STRATA_STATE: empty.metadataUrl });
     assert.equal(await command.exited, 0, command.output);
   };

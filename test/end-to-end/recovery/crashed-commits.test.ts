@@ -9,6 +9,6 @@ test('the commits just before a crash reach the store without a wake of their br
   await platform.killEverything();
   await platform.start();
   await platform.stop();
-  await machines.recover('--yes');
+  await machines.recover('--accept-takeover');
   assert.equal(await (await machines.start()).psql('SELECT n FROM t'), '1');
 });

@@ -70,7 +70,7 @@ test('taking a slot that has a reader needs a confirmation, even if the store lo
 test('a replaced platform neither reads nor drops slots, even before its successor starts', async () => {
   const keyFile = join(old.dataDir, 'recovery-key');
   await runCommand(
-    ['recover', '--data-dir', dataDir, '--object-store', movedStore, '--key-file', keyFile, '--yes'],
+    ['recover', '--data-dir', dataDir, '--object-store', movedStore, '--key-file', keyFile, '--accept-takeover'],
     process.env,
   );
   for (const follow of follows) {

@@ -86,7 +86,7 @@ test('a recovered branch continues from its slot, which the replaced platform le
   const dataDir = mkdtempSync(join(tmpdir(), 'strata-test-'));
   const keyFile = join(platform.dataDir, 'recovery-key');
   await runCommand(
-    ['recover', '--data-dir', dataDir, '--object-store', store, '--key-file', keyFile, '--yes'],
+    ['recover', '--data-dir', dataDir, '--object-store', store, '--key-file', keyFile, '--accept-takeover'],
     process.env,
   );
   const recovered = await TestPlatform.start({ dataDir });

@@ -26,7 +26,7 @@ test('no two-phase commit is recovered in part, whichever shard lags', async (t)
     const lostAtMs = Date.now();
     await platform.killEverything();
     await machines.remove(platform);
-    const { branches } = await machines.recover('--yes');
+    const { branches } = await machines.recover('--accept-takeover');
     t.diagnostic(`lost ${lostAtMs - Date.parse(branches[0]!.recovered_to!)} ms`);
     platform = await machines.start();
     await assertWhole(await connect(platform), { payments: 0, rates: 0 });

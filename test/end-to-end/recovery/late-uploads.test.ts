@@ -15,7 +15,7 @@ const stage = (name: string) => new Stage(platform, machines.directory, name);
 async function recoverAfter(revert: () => void): Promise<readonly string[]> {
   await machines.remove(platform);
   revert();
-  const { warnings } = await machines.recover('--yes');
+  const { warnings } = await machines.recover('--accept-takeover');
   platform = await machines.start();
   return warnings;
 }

@@ -84,7 +84,7 @@ export class LostMachines {
     const last = laterMs > 0 && step !== 'reconciled' ? ' recovery-reconciled' : '';
     writeFileSync(this.pauseFile, `recovery-${step}${last}`);
     const env = { ...process.env, ...this.#env };
-    const child = spawn(executable, this.command('--yes', '-o', 'json'), { env, stdio: 'inherit' });
+    const child = spawn(executable, this.command('--accept-takeover', '-o', 'json'), { env, stdio: 'inherit' });
     const exited = once(child, 'exit');
     try {
       const isReached = () => !readFileSync(this.pauseFile, 'utf8').includes(step) || child.exitCode !== null;

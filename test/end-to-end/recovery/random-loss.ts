@@ -49,12 +49,12 @@ export async function loseAtRandom(
     if (fate === 'destroyed') await old.killEverything().then(() => machines.remove(old));
     await machines.killRecoveryAt(RECOVERY_STEPS[random(RECOVERY_STEPS.length)]!, random(200));
     if (random(2) === 0) rmSync(machines.dataDir, { recursive: true });
-    const report = await machines.recover('--yes');
+    const report = await machines.recover('--accept-takeover');
     platform = await machines.start();
     if (round % 2 === 1) {
       await platform.killEverything();
       await machines.remove(platform);
-      await machines.recover('--yes');
+      await machines.recover('--accept-takeover');
       platform = await machines.start();
     }
     const boundMs = history.storedAtMs - ALIGNMENT_MS;

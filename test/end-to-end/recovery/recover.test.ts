@@ -26,9 +26,9 @@ after(() => machines[Symbol.asyncDispose]());
 test('a recovery that is rejected leaves the store to its platform', async () => {
   const otherKey = join(machines.directory, 'other-key');
   writeFileSync(otherKey, newRecoveryKey());
-  await assert.rejects(recover(), /is in use .* --yes/);
-  await assert.rejects(recover('--yes', '--key-file', otherKey), /wrong recovery key/);
-  await assert.rejects(recover('--yes', '--data-dir', platform.dataDir), /has the data of a platform/);
+  await assert.rejects(recover('--yes'), /is in use [^]* --accept-takeover/);
+  await assert.rejects(recover('--accept-takeover', '--key-file', otherKey), /wrong recovery key/);
+  await assert.rejects(recover('--accept-takeover', '--data-dir', platform.dataDir), /has the data of a platform/);
   await assert.rejects(recover('--object-store', join(machines.directory, 'nothing')), /check --object-store/);
   assert.deepEqual(readdirSync(join(machines.store, 'owners')), ['00000000.heartbeat']);
 });

@@ -56,7 +56,7 @@ test('after a restart, it still exports them, and changes nothing in the store',
   await platform.killEverything();
   const dataDir = join(directory, 'successor');
   const from = ['--object-store', join(directory, 'store'), '--key-file', join(platform.dataDir, 'recovery-key')];
-  await runCommand(['recover', '--data-dir', dataDir, ...from, '--yes'], process.env);
+  await runCommand(['recover', '--data-dir', dataDir, ...from, '--accept-takeover'], process.env);
   const successor = await TestPlatform.start({ dataDir });
   await successor
     .psql('DROP TABLE IF EXISTS t; CREATE TABLE other AS SELECT generate_series(1, 100000)')

@@ -41,6 +41,6 @@ test('the owner can log in to a project whose first WAL is lost', async () => {
   await platform.killEverything();
   for (const name of ['wal', 'wal-batches']) rmSync(join(machines.store, name), { recursive: true, force: true });
 
-  assert.equal((await machines.recover('--yes')).branches[0]!.last_commit_at, null);
+  assert.equal((await machines.recover('--accept-takeover')).branches[0]!.last_commit_at, null);
   assert.equal(await (await machines.start()).psql('SELECT 1'), '1');
 });
