@@ -2,6 +2,7 @@
 import type { Fact, FactBase, StableId } from '@supabase/pg-delta/core';
 import type { ExtractResult } from '@supabase/pg-delta/extract';
 import type { Client, Pool } from 'pg';
+import { emptyQueryTest } from './absent-kinds.ts';
 import { isOpenInMapping, type Secrets } from './secrets.ts';
 import { readJson } from '../core/tables.ts';
 import { asPlatformWith, type UserPrivileges } from '../core/user-privileges.ts';
@@ -161,9 +162,11 @@ function isOpen(option: string): boolean {
  * open.
  */
 function poolOf(client: Client): Pool {
+  const isEmpty = emptyQueryTest(client);
   const query = async (text: string, values?: unknown[]): Promise<unknown> => {
     if (text.startsWith('BEGIN')) return client.query('SAVEPOINT extracted');
     if (text === 'COMMIT' || text === 'ROLLBACK') return client.query('ROLLBACK TO extracted; RELEASE extracted');
+    if (await isEmpty(text)) return { rows: [] };
     return client.query(
       inScope(
         client,
