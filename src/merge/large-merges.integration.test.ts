@@ -1,9 +1,25 @@
 /** Tests merges whose rows exceed the limits of each buffer, on three databases of a stock Postgres. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
+import { isSlowRun, scaled } from '../../test/extent.ts';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';
 import type { MergeOutcome, RowMerge } from '../api/row-comparison.ts';
-import { mergeDatabases } from './merge-databases.ts';
+
+/** The default suite divides the merge's limits on rows by this number, and the sizes of the largest tables too. */
+const SHRINK = isSlowRun ? 1 : 10;
+const LIMITS = {
+  READ_AHEAD: 200_000,
+  SCANNED: 50_000,
+  WANTED: 200_000,
+  CHUNK: 25_000,
+  SORTED: 500_000,
+  CONFLICT: 100_000,
+};
+if (!isSlowRun) {
+  for (const [name, count] of Object.entries(LIMITS))
+    process.env[`STRATA_TEST_MERGE_${name}_COUNT`] = String(count / SHRINK);
+}
+const { mergeDatabases } = await import('./merge-databases.ts');
 
 let postgres: VanillaPostgres;
 before(async () => {
@@ -41,17 +57,20 @@ async function assertSame(...tables: string[]): Promise<void> {
   }
 }
 
-test('a merge applies more than 500,000 updates, inserts and deletes, with and without a key', async () => {
+test('a merge applies more changes than any buffer holds, with and without a key', scaled(), async () => {
+  // The swapped values must span several batches of writes, whose size is the same in both runs.
+  const seatCount = isSlowRun ? 30_000 : 6000;
   await prepare({
     base: `CREATE TABLE prices (id int PRIMARY KEY, price int); CREATE TABLE log (line text);
       CREATE TABLE seats (id int PRIMARY KEY, place int UNIQUE);
-      INSERT INTO prices SELECT i, i FROM generate_series(1, 120000) AS i;
-      INSERT INTO log SELECT 'line ' || i / 2 FROM generate_series(1, 420000) AS i WHERE i % 4 < 2;
-      INSERT INTO seats SELECT i, i FROM generate_series(1, 30000) AS i`,
+      INSERT INTO prices SELECT i, i FROM generate_series(1, ${120_000 / SHRINK}) AS i;
+      INSERT INTO log SELECT 'line ' || i / 2 FROM generate_series(1, ${420_000 / SHRINK}) AS i WHERE i % 4 < 2;
+      INSERT INTO seats SELECT i, i FROM generate_series(1, ${seatCount}) AS i`,
     theirs: `UPDATE prices SET price = 0;
-      INSERT INTO prices SELECT -i, i FROM generate_series(1, 100000) AS i;
-      TRUNCATE log; INSERT INTO log SELECT repeat('new ', 80) || i / 2 FROM generate_series(1, 60000) AS i;
-      UPDATE seats SET place = -place; UPDATE seats SET place = 30001 + place`,
+      INSERT INTO prices SELECT -i, i FROM generate_series(1, ${100_000 / SHRINK}) AS i;
+      TRUNCATE log; INSERT INTO log SELECT repeat('new ', ${80 * SHRINK}) || i / 2
+        FROM generate_series(1, ${60_000 / SHRINK}) AS i;
+      UPDATE seats SET place = -place; UPDATE seats SET place = ${seatCount + 1} + place`,
     ours: 'SELECT',
   });
   const { conflicts, tables, remaining } = await merge({ prefer: 'ours', newIdsMax: 1000, isReviewed: true });
@@ -59,9 +78,9 @@ test('a merge applies more than 500,000 updates, inserts and deletes, with and w
   assert.deepEqual(
     tables.map(({ name, inserted, updated, deleted }) => [name, inserted, updated, deleted]),
     [
-      ['log', 60_000, 0, 210_000],
-      ['prices', 100_000, 120_000, 0],
-      ['seats', 0, 30_000, 0],
+      ['log', 60_000 / SHRINK, 0, 210_000 / SHRINK],
+      ['prices', 100_000 / SHRINK, 120_000 / SHRINK, 0],
+      ['seats', 0, seatCount, 0],
     ],
   );
   await assertSame('prices', 'log', 'seats');
@@ -102,15 +121,17 @@ test('a condition can select more than 500,000 rows, in either state of the tabl
   assert.deepEqual(await run('ours', 'SELECT id FROM t WHERE n = 1 ORDER BY id'), [[20], [500_100], [600_000]]);
 });
 
-test('the search for conflicts stops at 100,000, and preferring a side resolves all of them', async () => {
+test('the search for conflicts stops at its limit, and preferring a side resolves all of them', scaled(), async () => {
+  const limit = LIMITS.CONFLICT / SHRINK;
+  const rowCount = limit + 10_000;
   await prepare({
-    base: 'CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t SELECT i, 0 FROM generate_series(1, 110000) AS i',
+    base: `CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t SELECT i, 0 FROM generate_series(1, ${rowCount}) i`,
     theirs: 'UPDATE t SET n = 1',
     ours: 'UPDATE t SET n = 2',
   });
   const { conflicts, notes } = await merge();
-  assert(conflicts.length >= 100_000 && conflicts.length < 110_000, String(conflicts.length));
-  assert.match(notes.join(), /stopped after 100000 conflicts/);
+  assert(conflicts.length >= limit && conflicts.length < rowCount, String(conflicts.length));
+  assert.match(notes.join(), new RegExp(`stopped after ${limit} conflicts`));
   assert.deepEqual((await merge({ prefer: 'theirs' })).conflicts, []);
   await assertSame('t');
 });

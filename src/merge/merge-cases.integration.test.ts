@@ -951,7 +951,14 @@ const REFUSED_AFTERWARDS: Readonly<Record<string, RefusedCase>> = {
     theirs: 'DELETE FROM t WHERE id = 1',
     ours: 'INSERT INTO child VALUES (1, 1)',
     conflicts: ['foreign_key'],
-    message: /update or delete the referencing row in the target branch/,
+    message:
+      /^child_parent_fkey: case_\d+\.t has no row with \(id\) = \(1\): the merge removes that row, so first update or delete the referencing row in the target branch$/,
+  },
+  'one merge reports the violations of a check constraint and of a cascading foreign key': {
+    base: `${FAMILY}; ALTER TABLE child ADD total int; INSERT INTO child VALUES (1, 2, 1)`,
+    theirs: 'DELETE FROM t WHERE id = 1; UPDATE child SET total = 5000',
+    ours: 'INSERT INTO child VALUES (2, 1, 1); ALTER TABLE child ADD CHECK (total < 1000)',
+    conflicts: ['check', 'foreign_key'],
   },
   'inserted rows that violate a deferrable unique constraint conflict': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a text UNIQUE DEFERRABLE INITIALLY DEFERRED)',
@@ -1110,7 +1117,7 @@ let postgres: VanillaPostgres;
 before(async () => {
   postgres = new VanillaPostgres(18);
   await postgres.initdb();
-  await postgres.start({ fsync: 'off' });
+  await postgres.start({ fsync: 'off', autovacuum: 'off', jit: 'off' });
   await run('template1', 'CREATE ROLE reader');
 });
 after(() => postgres[Symbol.asyncDispose]());
@@ -1312,10 +1319,10 @@ describe("a merge finds rows by their primary key, whatever the key's type", () 
     const refers = setup.includes('ENUM') ? '' : `ALTER TABLE child ADD FOREIGN KEY (${key}) REFERENCES t`;
     return {
       base: `${setup}; CREATE TABLE t (${columns}, n int, a text, b text, PRIMARY KEY (${key}));
-        ${insert('t', 1, 30_000)};
+        ${insert('t', 1, 5000)};
         CREATE TABLE child (${columns}, n int, PRIMARY KEY (${key})); ${refers}; ANALYZE t`,
       theirs:
-        `UPDATE t SET a = 'x' WHERE n <= 20; DELETE FROM t WHERE n > 29990; ${insert('t', 40_000, 40_000)}; ` +
+        `UPDATE t SET a = 'x' WHERE n <= 20; DELETE FROM t WHERE n > 4990; ${insert('t', 40_000, 40_000)}; ` +
         `${insert('child', 1, 3)}`,
       ours: `UPDATE t SET a = 'x', b = 'y' WHERE n = 1`,
     };
@@ -1331,9 +1338,9 @@ describe("a merge finds rows by their primary key, whatever the key's type", () 
         async () => (await run('keys_ours', counted)).startsWith('10|'),
         'the merge is in the statistics',
       );
-      assert.equal(await run('keys_ours', counted), '10|30000', 'ours’ own update has read all rows, and nobody else');
+      assert.equal(await run('keys_ours', counted), '10|5000', 'ours’ own update has read all rows, and nobody else');
       const sees = 'SELECT count(*), count(a), count(b), max(n), (SELECT count(*) FROM child) FROM t';
-      assert.equal(await run('keys_ours', `SET search_path = ${schemaOf(at)}; ${sees}`), '29991|20|1|40000|3');
+      assert.equal(await run('keys_ours', `SET search_path = ${schemaOf(at)}; ${sees}`), '4991|20|1|40000|3');
     });
   }
 });

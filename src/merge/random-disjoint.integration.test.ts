@@ -4,9 +4,10 @@
  */
 import { test } from 'node:test';
 import { disjointSchema } from './testing/random-disjoint.test-data.ts';
+import { scaled } from '../../test/extent.ts';
 import { assertSame, assertSound, copy, inBatches, make, mergeAll, SEED } from '../../test/harness/random-merges.ts';
 
-test(`three branches with disjoint changes merge in any order (seeds from ${SEED})`, () =>
+test(`three branches with disjoint changes merge in any order (seeds from ${SEED})`, scaled(), () =>
   inBatches(disjointSchema, async (schemas) => {
     await make(['template0', 'base'], schemas, ({ base }) => base);
     for (const [side, name] of ['a', 'b', 'c'].entries())
@@ -32,4 +33,5 @@ test(`three branches with disjoint changes merge in any order (seeds from ${SEED
     // an earlier merge could not advance the merge base.
     await mergeAll(schemas, { base: 'base', theirs: 'a', ours: 'merged' }, { hasPartlyCome: true });
     await assertSame(schemas, ['merged', 'expected'], 'merged twice');
-  }));
+  }),
+);

@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { randomSchema } from './testing/random-schemas.test-data.ts';
+import { scaled } from '../../test/extent.ts';
 import {
   assertSame,
   assertSound,
@@ -16,7 +17,7 @@ import {
   SEED,
 } from '../../test/harness/random-merges.ts';
 
-test(`random changes merge the same way in both directions and can be undone (seed ${SEED})`, (t) =>
+test(`random changes merge the same way in both directions and can be undone (seed ${SEED})`, scaled(), (t) =>
   inBatches(randomSchema, async (all) => {
     await make(['template0', 'base'], all, ({ base }) => base, true);
     for (const [side, name] of ['a', 'b'].entries())
@@ -53,4 +54,5 @@ test(`random changes merge the same way in both directions and can be undone (se
     await assertSame(schemas, ['same', 'merged'], 'merged back');
     await mergeAll(schemas, { base: 'merged', theirs: 'b', ours: await copy('merged', 'same') });
     await assertSame(schemas, ['same', 'b'], 'taken back');
-  }));
+  }),
+);

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
-import { rounds } from '../../test/extent.ts';
+import { rounds, scaled } from '../../test/extent.ts';
 import { contentsOf, corruptIndexesOf, differenceOf } from '../../test/harness/schema-contents.ts';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';
 import { mergeDatabases } from './merge-databases.ts';
@@ -141,7 +141,7 @@ async function check(schemas: readonly RandomSchema[], tally: Tally): Promise<vo
   }
 }
 
-test(`merging a migration tool's changes equals running its SQL (seeds from ${SEED})`, async (t) => {
+test(`merging a migration tool's changes equals running its SQL (seeds from ${SEED})`, scaled(), async (t) => {
   const tally = new Tally(ROUNDS);
   for (let start = 0; start < ROUNDS; start += AT_ONCE) {
     const seeds = Array.from({ length: Math.min(AT_ONCE, ROUNDS - start) }, (_, at) => SEED + start + at);

@@ -16,7 +16,7 @@ import type { RandomSchema } from '../../src/merge/testing/random-schemas.test-d
 
 export const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 /** Number of random schemas that each random merge test checks. */
-const SCHEMAS = rounds(100, 200);
+const SCHEMAS = rounds(12, 200);
 const AT_ONCE = 50;
 
 let postgres: VanillaPostgres;

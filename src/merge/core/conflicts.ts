@@ -7,6 +7,7 @@ import {
   type ResolvedConflict,
   type Settlement,
 } from '../../api/row-comparison.ts';
+import { tunable } from '../../base/process/tunable.ts';
 import type { ConflictMessage } from './conflict-messages.ts';
 import { SetDigest } from './set-digest.ts';
 
@@ -24,7 +25,7 @@ const CHANGE_SCHEMA =
   'make this change manually in the target branch, or revert it in the source branch, then merge again';
 
 /** A merge stops reading rows once it has this many conflicts, so that its memory is bounded. */
-const CONFLICTS_MAX = 100_000;
+const CONFLICTS_MAX = tunable('MERGE_CONFLICT_COUNT', 100_000);
 const STOPPED = `the search stopped after ${CONFLICTS_MAX} conflicts: resolve them to see whether there are more`;
 
 export class Conflicts {

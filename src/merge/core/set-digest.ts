@@ -1,8 +1,9 @@
 /** Hashes the changes of a merge, so that a later run of the merge can be compared with a reviewed one. */
 import { createHash, hash } from 'node:crypto';
+import { tunable } from '../../base/process/tunable.ts';
 
 /** Up to this many hashes are sorted and hashed again. Stored reviews depend on that. More of them are summed. */
-const SORTED_MAX = 500_000;
+const SORTED_MAX = tunable('MERGE_SORTED_COUNT', 500_000);
 
 /** A SHA-256 digest of JSON values that does not depend on their order. A repeated value counts each time. */
 export class SetDigest {

@@ -8,10 +8,11 @@ import { randomUUID } from 'node:crypto';
 import { closeSync, openSync, readSync, unlinkSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { StrataError } from '../../base/errors.ts';
+import { tunable } from '../../base/process/tunable.ts';
 
 const MEMORY_CHARACTERS = 16 * 1024 * 1024;
 const CHUNK_CHARACTERS = 2 * 1024 * 1024;
-const CHUNK_ITEMS = 25_000;
+const CHUNK_ITEMS = tunable('MERGE_CHUNK_COUNT', 25_000);
 
 type Chunk = string | { readonly position: number; readonly sizeBytes: number };
 

@@ -4,6 +4,7 @@
  */
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
+import { tunable } from '../../base/process/tunable.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { withoutSeqScan, hasCtidIn } from '../core/by-ctid.ts';
 import type { WithPath } from '../core/owners-path.ts';
@@ -11,7 +12,7 @@ import { readCells, type Table } from '../core/tables.ts';
 
 const FETCHED_ROWS = 5000;
 /** Limits on the number and total size of the rows that one scan looks for. */
-const WANTED_ROWS_MAX = 200_000;
+const WANTED_ROWS_MAX = tunable('MERGE_WANTED_COUNT', 200_000);
 const WANTED_CHARACTERS_MAX = 32 * 1024 * 1024;
 
 /** Collects the rows to delete from a table without a key. `T` is the caller's data for each row. */

@@ -13,6 +13,7 @@ import type {
   RowMerge,
 } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
+import { tunable } from '../../base/process/tunable.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { AlreadyMerged, isSmall } from './already-merged.ts';
 import { isNamed } from '../diff/compare-databases.ts';
@@ -59,7 +60,7 @@ import { type Column, readTables, type Table, withKey } from '../core/tables.ts'
 import type { MergeRole } from '../core/user-privileges.ts';
 
 const READ_AHEAD_CHARACTERS = 32 * 1024 * 1024;
-const READ_AHEAD_ROWS = 200_000;
+const READ_AHEAD_ROWS = tunable('MERGE_READ_AHEAD_COUNT', 200_000);
 /** The limit on the source's new rows in tables that may be renumbered. Their IDs are held in memory, and stored. */
 const NEW_IDS_MAX = 500_000;
 /** Finished tables may together hold this much in rows that wait for the verification pass. */
@@ -68,7 +69,7 @@ const UNVERIFIED_CHARACTERS_MAX = 16 * 1024 * 1024;
  * Limits on the number and total size of the changed rows that the merge looks for in one scan of a table without a
  * key.
  */
-const SCANNED_ROWS = 50_000;
+const SCANNED_ROWS = tunable('MERGE_SCANNED_COUNT', 50_000);
 const SCANNED_CHARACTERS = 8 * 1024 * 1024;
 /**
  * The SQLSTATE classes of errors that user functions or merge rules cause, such as raised exceptions and missing

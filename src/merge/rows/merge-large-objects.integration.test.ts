@@ -4,6 +4,7 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { scaled } from '../../../test/extent.ts';
 import { testsVersion, VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import type { MergeOutcome, RowChange, RowMerge, Settlement } from '../../api/row-comparison.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
@@ -52,7 +53,7 @@ const make = (...oids: readonly number[]): string =>
   oids.map((oid) => `SELECT lo_from_bytea(${oid}, 'object ${oid}')`).join('; ');
 
 for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
-  describe(`changes to large objects merge correctly on Postgres ${version}`, () => {
+  describe(`changes to large objects merge correctly on Postgres ${version}`, scaled(), () => {
     before(async () => {
       postgres = new VanillaPostgres(version);
       await postgres.initdb();

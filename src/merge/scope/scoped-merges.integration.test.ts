@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { test } from 'node:test';
 import type { Client } from 'pg';
-import { rounds, slow } from '../../../test/extent.ts';
+import { rounds, scaled, slow } from '../../../test/extent.ts';
 import { changedPagesOf, ClusterCopies } from '../../../test/harness/cluster-copies.ts';
 import { contentsOf, corruptIndexesOf } from '../../../test/harness/schema-contents.ts';
 import type { VanillaPostgres } from '../../../test/harness/vanilla.ts';
@@ -189,7 +189,7 @@ function inLinkedSchema(database: string, source: string, target: string, prefer
   return { database, prefer, base: LINKED_SCHEMA, source: [[path, source]], target: [[path, target]] };
 }
 
-test(`scoped and full merges agree over repeated and reverse merges (seeds from ${SEED})`, async () => {
+test(`scoped and full merges agree over repeated and reverse merges (seeds from ${SEED})`, scaled(), async () => {
   await compareMerges(Array.from({ length: RUNS }, (_, at) => historyOf(SEED + at)));
 });
 

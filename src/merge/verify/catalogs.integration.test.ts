@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
-import { slow } from '../../../test/extent.ts';
+import { scaled, slow } from '../../../test/extent.ts';
 import { changedPagesOf, ClusterCopies } from '../../../test/harness/cluster-copies.ts';
 import { testsVersion, VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import type { MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
@@ -165,7 +165,7 @@ for (const [version, postgres] of servers) {
   const supported = <T extends CatalogCase>(cases: Readonly<Record<string, T>>) =>
     Object.entries(cases).filter(([, { since = 0 }]) => since <= version);
 
-  describe(`merging Postgres ${version} catalogs`, { skip: !testsVersion(version, PG_VERSIONS.at(-1)!) }, () => {
+  describe(`merging Postgres ${version} catalogs`, scaled(!testsVersion(version, PG_VERSIONS.at(-1)!)), () => {
     test('a merge applies each catalog change that it claims to support, and adds no note', async () => {
       await createSides(postgres, 'merged', supported(MERGED));
       const { notes } = await merge((side) => open(postgres, `merged_${side}`));
