@@ -9,7 +9,7 @@ import { globSync } from 'node:fs';
 import { text } from 'node:stream/consumers';
 import { test } from 'node:test';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';
-import { isSlowRun } from '../../test/extent.ts';
+import { isSlowRun, scaled } from '../../test/extent.ts';
 
 const ALWAYS = ['audit-log', 'bad-input', 'consumption', 'earlier-merges', 'pinned-merge-bases', 'restores', 'routes'];
 const OTHERS = [
@@ -19,7 +19,7 @@ const OTHERS = [
 ];
 const FILES = isSlowRun ? [...ALWAYS, ...OTHERS] : ALWAYS;
 
-test("the control plane's tests also pass with the metadata in Postgres", async () => {
+test("the control plane's tests also pass with the metadata in Postgres", scaled(), async () => {
   await using server = new VanillaPostgres(17);
   await server.initdb(['--locale-provider=builtin', '--locale=C.UTF-8', '--encoding=UTF8']);
   await server.start();

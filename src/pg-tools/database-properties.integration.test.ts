@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Client } from 'pg';
+import { scaled } from '../../test/extent.ts';
 import { testsVersion, VanillaPostgres } from '../../test/harness/vanilla.ts';
 import {
   type DatabaseForm,
@@ -26,7 +27,7 @@ const FORMS: readonly (DatabaseForm & { readonly since?: number })[] = [
 
 for (const version of [15, 16, 17, 18, 19]) {
   if (!testsVersion(version, 18)) continue;
-  test(`a database's encoding and locale are reproduced on Postgres ${version}`, async () => {
+  test(`a database's encoding and locale are reproduced on Postgres ${version}`, scaled(), async () => {
     await using server = new VanillaPostgres(version);
     await server.initdb(['--encoding=UTF8', '--locale=C']);
     await server.start({ fsync: 'off' });

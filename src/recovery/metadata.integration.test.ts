@@ -9,7 +9,7 @@ import { after, before, test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import fc from 'fast-check';
 import { pino } from 'pino';
-import { rounds } from '../../test/extent.ts';
+import { rounds, scaled } from '../../test/extent.ts';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';
 import { makeSchemas, openPostgres } from '../../test/open-metadata.ts';
 import { Metadata } from '../control/metadata/metadata.ts';
@@ -82,7 +82,7 @@ function rowsOf(path: string): string[] {
 }
 
 for (const backend of ['SQLite', 'Postgres']) {
-  test(`${backend}: random writes, rollbacks and lost responses leave an exact copy`, async (context) => {
+  test(`${backend}: random writes, rollbacks and lost responses leave an exact copy`, scaled(), async (context) => {
     const { metadata, store, makeUploader, insert, assertRecovered } = await setUp(context, backend);
     const uploader = makeUploader();
     const writes: ((id: string) => unknown)[] = [

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { isSlowRun } from '../extent.ts';
+import { isSlowRun, scaled } from '../extent.ts';
 import { simulate } from './cluster.ts';
 import { Violation } from './invariants.ts';
 import { type Bug, BUGS } from './simulated-acceptor.ts';
@@ -31,7 +31,7 @@ const FIRST_SEED: Partial<Record<Bug, number>> = {
   'forget-lease-at-restart': 190,
 };
 
-test('committed WAL is never lost or changed under faults, and commits resume afterwards', (context) => {
+test('committed WAL is never lost or changed under faults, and commits resume afterwards', scaled(), (context) => {
   let committedBytes = 0;
   let crashCount = 0;
   let proposerCount = 0;

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { isSlowRun } from '../extent.ts';
+import { isSlowRun, scaled } from '../extent.ts';
 import { Violation } from './invariants.ts';
 import { OWN_COPY_BUGS, simulateOwnCopy } from './own-copy-host.ts';
 
@@ -12,7 +12,7 @@ const START_SEED = Number(process.env['STRATA_TEST_SEED'] ?? 1);
 const SEED_COUNT = isSlowRun ? 500 : 50;
 const MAX_SEEDS_FOR_BUG = 400;
 
-test("WAL acknowledged after only Postgres' local flush survives every simulated crash", (context) => {
+test("WAL acknowledged after only Postgres' local flush survives every simulated crash", scaled(), (context) => {
   const results = Array.from({ length: SEED_COUNT }, (_, index) => simulateOwnCopy(START_SEED + index));
   const sum = (count: (result: (typeof results)[number]) => number): number =>
     results.reduce((total, result) => total + count(result), 0);

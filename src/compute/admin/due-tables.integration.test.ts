@@ -1,6 +1,7 @@
 /** The tables reported as due for autovacuum must be exactly those that a real autovacuum then processes. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { scaled } from '../../../test/extent.ts';
 import { waitUntil } from '../../../test/harness/platform.ts';
 import { testsVersion, VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
@@ -45,7 +46,7 @@ const NAMES = `
 
 for (const version of PG_VERSIONS) {
   if (!testsVersion(version, 18)) continue;
-  test(`findDueTables lists the tables that autovacuum then processes (Postgres ${version})`, async () => {
+  test(`findDueTables lists the tables that autovacuum then processes (Postgres ${version})`, scaled(), async () => {
     await using server = new VanillaPostgres(version);
     await server.initdb();
     await server.start({ fsync: 'off', autovacuum_naptime: '1s' });

@@ -8,7 +8,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
 import fc from 'fast-check';
-import { rounds } from '../../../test/extent.ts';
+import { rounds, scaled } from '../../../test/extent.ts';
 import { readWal, type TimelineIdentity } from '../../api/safekeeper.ts';
 import { fixedSafekeepers } from '../../api/safekeeper-set.ts';
 import { createLog } from '../../base/log.ts';
@@ -114,7 +114,7 @@ class Host {
 
 const sizes = fc.array(fc.oneof(fc.nat({ max: 300 }), fc.nat({ max: 30_000 })), { minLength: 3, maxLength: 40 });
 
-test('after any crash, the safekeeper gets all flushed WAL and no torn record', async (context) => {
+test('after any crash, the safekeeper gets all flushed WAL and no torn record', scaled(), async (context) => {
   await fc.assert(
     fc.asyncProperty(
       sizes,

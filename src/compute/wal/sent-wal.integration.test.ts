@@ -16,7 +16,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { rounds } from '../../../test/extent.ts';
+import { rounds, scaled } from '../../../test/extent.ts';
 import { type SafekeeperAddress, SafekeeperClient, type TimelineIdentity } from '../../api/safekeeper.ts';
 import type { SafekeeperDirectory, SafekeeperSet } from '../../api/safekeeper-set.ts';
 import { APPEND_FIXED_BYTES, FRAME } from '../../api/safekeeper-protocol.ts';
@@ -306,41 +306,47 @@ class World {
 
 for (let run = 0; run < RUNS; run++) {
   const seed = SEED + run;
-  test('safekeepers receive only correct WAL despite network faults and membership changes', async (context) => {
-    context.diagnostic(`STRATA_TEST_SEED=${seed}`);
-    const world = new World(seed);
-    await world.start(context);
-    const { proposer, wal, random, ways } = world;
-    let disturbances = 0;
-    for (let at = 0; at < wal.bytes.length;) {
-      // Mix small, commit-sized appends with large ones.
-      const end = Math.min(wal.bytes.length, at + Math.floor(10 ** (2 + 3.7 * random())));
-      const hasRoom = proposer.append(MID_SEGMENT_LSN + at, wal.bytes.subarray(at, end));
-      at = end;
-      if (!hasRoom) await world.drained();
-      if (random() < 0.2) await sleep(random() * 3);
-      if (random() < 0.25) {
-        disturbances++;
-        await world.disturb();
+  test(
+    'safekeepers receive only correct WAL despite network faults and membership changes',
+    scaled(),
+    async (context) => {
+      context.diagnostic(`STRATA_TEST_SEED=${seed}`);
+      const world = new World(seed);
+      await world.start(context);
+      const { proposer, wal, random, ways } = world;
+      let disturbances = 0;
+      for (let at = 0; at < wal.bytes.length;) {
+        // Mix small, commit-sized appends with large ones.
+        const end = Math.min(wal.bytes.length, at + Math.floor(10 ** (2 + 3.7 * random())));
+        const hasRoom = proposer.append(MID_SEGMENT_LSN + at, wal.bytes.subarray(at, end));
+        at = end;
+        if (!hasRoom) await world.drained();
+        if (random() < 0.2) await sleep(random() * 3);
+        if (random() < 0.25) {
+          disturbances++;
+          await world.disturb();
+        }
+        assert.deepEqual(
+          ways.flatMap(({ failures }) => failures),
+          [],
+        );
+      }
+      for (const way of ways) way.isHung = false;
+      await proposer.waitCommitted(wal.endLsn, AbortSignal.timeout(60_000));
+      await proposer.waitEqual(AbortSignal.timeout(60_000));
+      for (const nodeId of nodesOf(world.directory.current.configuration)) {
+        const client = world.client(nodeId);
+        const { tenantId, timelineId } = world.timeline;
+        assert.equal((await client.status(tenantId, timelineId)).flushLsn, wal.endLsn);
+        client.close();
       }
       assert.deepEqual(
         ways.flatMap(({ failures }) => failures),
         [],
       );
-    }
-    for (const way of ways) way.isHung = false;
-    await proposer.waitCommitted(wal.endLsn, AbortSignal.timeout(60_000));
-    await proposer.waitEqual(AbortSignal.timeout(60_000));
-    for (const nodeId of nodesOf(world.directory.current.configuration)) {
-      const client = world.client(nodeId);
-      const { tenantId, timelineId } = world.timeline;
-      assert.equal((await client.status(tenantId, timelineId)).flushLsn, wal.endLsn);
-      client.close();
-    }
-    assert.deepEqual(
-      ways.flatMap(({ failures }) => failures),
-      [],
-    );
-    context.diagnostic(`${disturbances} disturbances, sent: ${ways.map(({ walBytes }) => walBytes).join(', ')} bytes`);
-  });
+      context.diagnostic(
+        `${disturbances} disturbances, sent: ${ways.map(({ walBytes }) => walBytes).join(', ')} bytes`,
+      );
+    },
+  );
 }

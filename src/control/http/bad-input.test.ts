@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { badRequests } from '../../../test/clients/bad-requests.ts';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
-import { isSlowRun } from '../../../test/extent.ts';
+import { isSlowRun, scaled } from '../../../test/extent.ts';
 
 /** The sampling interval: the test sends every `SAMPLE`-th of its generated requests. */
 const SAMPLE = isSlowRun ? 1 : 13;
@@ -16,7 +16,7 @@ async function createProject(api: Api): Promise<{ project: string; branch: strin
   return { project: idOf(created['project']), branch: idOf(created['branch']), endpoint: idOf(endpoint) };
 }
 
-test('no extreme value in a path, query or body causes an internal error', async () => {
+test('no extreme value in a path, query or body causes an internal error', scaled(), async () => {
   await using api = new Api({ counts: true });
   mkdirSync(join(api.world.dataDirectory, 'logs'), { recursive: true });
   const ids = await createProject(api);

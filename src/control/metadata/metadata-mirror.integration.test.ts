@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { after, before, test, type TestContext } from 'node:test';
 import fc from 'fast-check';
 import type { Client } from 'pg';
-import { rounds } from '../../../test/extent.ts';
+import { rounds, scaled } from '../../../test/extent.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { makeSchemas, openPostgres } from '../../../test/open-metadata.ts';
 import type { Parameters } from './metadata-database.ts';
@@ -45,7 +45,7 @@ const textOf = (rows: readonly unknown[]): string[] =>
     .map((values) => JSON.stringify(values))
     .toSorted();
 
-test('random transactions leave the same rows in the mirror and on the server', async (context) => {
+test('random transactions leave the same rows in the mirror and on the server', scaled(), async (context) => {
   const { database } = await open(context);
   const name = fc.constantFrom('a', 'b', '', "it's ?", '\\x00', '🙂', '\ud800');
   const size = fc.option(fc.double({ noNaN: true, min: 1e-300, max: 1e300 }));

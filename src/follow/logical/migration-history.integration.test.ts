@@ -9,7 +9,7 @@ import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { DatabaseError } from 'pg';
 import { EnginePair } from '../../../test/harness/follow/engine-pair.ts';
-import { rounds } from '../../../test/extent.ts';
+import { rounds, scaled } from '../../../test/extent.ts';
 
 const directory = process.env['STRATA_TEST_MIGRATIONS'];
 
@@ -37,7 +37,7 @@ const INSUFFICIENT_PRIVILEGE = '42501';
 
 const skip = directory === undefined && 'STRATA_TEST_MIGRATIONS is not set';
 
-test("an application's migrations are replicated to a followed branch", { skip }, async (context) => {
+test("an application's migrations are replicated to a followed branch", scaled(skip), async (context) => {
   await using pair = await EnginePair.create({ settings: { lock_timeout: '1s', autovacuum: 'off' } });
   await using followed = await pair.database('application', '');
   followed.start();

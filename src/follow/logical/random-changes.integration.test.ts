@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { rounds } from '../../../test/extent.ts';
+import { rounds, scaled } from '../../../test/extent.ts';
 import { EnginePair, type FollowedDatabase } from '../../../test/harness/follow/engine-pair.ts';
 import { seededRandom } from '../../sharding/plan/random-statements.test-data.ts';
 import { inPair, type Random, RANDOM_SETUP, randomSchemaChange, randomWrite } from './random-changes.test-data.ts';
@@ -33,7 +33,7 @@ async function killSomething(followed: FollowedDatabase, random: Random): Promis
   await kills[random(kills.length)]!();
 }
 
-test(`following loses no row and applies none twice when processes are killed (seed ${SEED})`, async () => {
+test(`following loses no row and applies none twice when processes are killed (seed ${SEED})`, scaled(), async () => {
   const random = seededRandom(SEED);
   // A repeated row in `ledger` would violate no constraint, so only the comparison can find it.
   await using followed = await pair.database(
@@ -65,40 +65,44 @@ test(`following loses no row and applies none twice when processes are killed (s
   await followed.assertSame();
 });
 
-test(`a followed branch equals its source after random DDL, writes and kills (seed ${SEED})`, async (context) => {
-  const random = seededRandom(SEED);
-  const setups = Array.from({ length: PAIRS }, (_, i) => inPair(i, RANDOM_SETUP));
-  await using followed = await pair.database('random', ['CREATE ROLE reader', ...setups.flat()].join(';'));
-  followed.start();
-  const script: string[] = [];
-  for (let round = 0; round < rounds(2, 30); round++) {
-    // Stop the engine in some rounds, because schema changes that it has to handle all at once are the hardest case.
-    const isStopped = round > 0 && random(2) === 0;
-    if (isStopped) await followed.stop();
-    for (let part = 0; part < 2; part++) {
-      const client = await followed.connectSource();
-      for (let i = 0; i < STATEMENTS_PER_ROUND / 2; i++) {
-        const [path, sql] = inPair(random(PAIRS), random(4) === 0 ? randomSchemaChange(random) : randomWrite(random));
-        await client.query(path!);
-        await client.query(sql!).then(
-          () => script.push(`${path}; ${sql}`),
-          () => {},
-        );
-        if (!isStopped) await sleep(random(50) === 0 ? 600 : 0);
+test(
+  `a followed branch equals its source after random DDL, writes and kills (seed ${SEED})`,
+  scaled(),
+  async (context) => {
+    const random = seededRandom(SEED);
+    const setups = Array.from({ length: PAIRS }, (_, i) => inPair(i, RANDOM_SETUP));
+    await using followed = await pair.database('random', ['CREATE ROLE reader', ...setups.flat()].join(';'));
+    followed.start();
+    const script: string[] = [];
+    for (let round = 0; round < rounds(2, 30); round++) {
+      // Stop the engine in some rounds, because schema changes that it has to handle all at once are the hardest case.
+      const isStopped = round > 0 && random(2) === 0;
+      if (isStopped) await followed.stop();
+      for (let part = 0; part < 2; part++) {
+        const client = await followed.connectSource();
+        for (let i = 0; i < STATEMENTS_PER_ROUND / 2; i++) {
+          const [path, sql] = inPair(random(PAIRS), random(4) === 0 ? randomSchemaChange(random) : randomWrite(random));
+          await client.query(path!);
+          await client.query(sql!).then(
+            () => script.push(`${path}; ${sql}`),
+            () => {},
+          );
+          if (!isStopped) await sleep(random(50) === 0 ? 600 : 0);
+        }
+        await client.end();
+        if (!isStopped && part === 0) await killSomething(followed, random);
       }
-      await client.end();
-      if (!isStopped && part === 0) await killSomething(followed, random);
+      if (isStopped) followed.start();
+      try {
+        await followed.settle();
+        await followed.cutover();
+        await followed.assertSame();
+        assert.deepEqual(followed.progress!.notes, []);
+      } catch (error) {
+        context.diagnostic([...script.slice(-STATEMENTS_PER_ROUND), ...followed.log.slice(-20)].join('\n'));
+        throw error;
+      }
     }
-    if (isStopped) followed.start();
-    try {
-      await followed.settle();
-      await followed.cutover();
-      await followed.assertSame();
-      assert.deepEqual(followed.progress!.notes, []);
-    } catch (error) {
-      context.diagnostic([...script.slice(-STATEMENTS_PER_ROUND), ...followed.log.slice(-20)].join('\n'));
-      throw error;
-    }
-  }
-  context.diagnostic(`fallbacks: ${followed.log.filter((line) => !line.startsWith('copying')).join('\n')}`);
-});
+    context.diagnostic(`fallbacks: ${followed.log.filter((line) => !line.startsWith('copying')).join('\n')}`);
+  },
+);

@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
+import { scaled } from '../../../test/extent.ts';
 import { EnginePair } from '../../../test/harness/follow/engine-pair.ts';
 import type { SourceOptions } from '../../../test/harness/follow/followed-source.ts';
 import { testsVersion } from '../../../test/harness/vanilla.ts';
@@ -24,32 +25,36 @@ const SETUP = SCHEMA_CASES.map(
 ).join(';');
 
 for (const options of sources) {
-  test(`schema changes and the writes between them are replicated from Postgres ${options.version}`, async () => {
-    await using pair = await EnginePair.create(options);
-    await using followed = await pair.database('cases', SETUP);
-    // Postgres 15 has other default privileges on the schema public than its predecessors.
-    const dumpOptions = options.version! < 15 ? ['--exclude-schema=public'] : [];
-    followed.start();
-    await followed.settle();
-    await followed.assertSame(dumpOptions);
-    await followed.stop();
+  test(
+    `schema changes and the writes between them are replicated from Postgres ${options.version}`,
+    scaled(),
+    async () => {
+      await using pair = await EnginePair.create(options);
+      await using followed = await pair.database('cases', SETUP);
+      // Postgres 15 has other default privileges on the schema public than its predecessors.
+      const dumpOptions = options.version! < 15 ? ['--exclude-schema=public'] : [];
+      followed.start();
+      await followed.settle();
+      await followed.assertSame(dumpOptions);
+      await followed.stop();
 
-    const client = await followed.connectSource();
-    for (const { name, changes } of SCHEMA_CASES) {
-      for (const sql of [`SET search_path = ${name}`, ...changes]) await client.query(sql);
-    }
-    followed.start();
-    await followed.settle();
-    const copies = SCHEMA_CASES.flatMap(({ name, copies = [] }) =>
-      copies.map((each) => `copying table ${name}.${each}`),
-    );
-    // Ignore the log lines of attempts that were only repeated because more tables had to be copied.
-    const lines = followed.log.filter((line) => !/^could not apply a change(?!.*strategy)/.test(line));
-    const found = lines.map((line) => line.replace('"New ""Schema"', 'old_schema').replaceAll('"', ''));
-    assert.deepEqual([...new Set(found)].sort(), copies.sort(), followed.log.join('\n'));
-    assert.deepEqual([followed.errors, followed.progress!.notes], [[], []]);
-    await followed.assertSame(dumpOptions);
-  });
+      const client = await followed.connectSource();
+      for (const { name, changes } of SCHEMA_CASES) {
+        for (const sql of [`SET search_path = ${name}`, ...changes]) await client.query(sql);
+      }
+      followed.start();
+      await followed.settle();
+      const copies = SCHEMA_CASES.flatMap(({ name, copies = [] }) =>
+        copies.map((each) => `copying table ${name}.${each}`),
+      );
+      // Ignore the log lines of attempts that were only repeated because more tables had to be copied.
+      const lines = followed.log.filter((line) => !/^could not apply a change(?!.*strategy)/.test(line));
+      const found = lines.map((line) => line.replace('"New ""Schema"', 'old_schema').replaceAll('"', ''));
+      assert.deepEqual([...new Set(found)].sort(), copies.sort(), followed.log.join('\n'));
+      assert.deepEqual([followed.errors, followed.progress!.notes], [[], []]);
+      await followed.assertSame(dumpOptions);
+    },
+  );
 }
 
 test("if altering the branch's schema fails, following recreates the changed objects, then all objects", async () => {

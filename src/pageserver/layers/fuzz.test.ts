@@ -11,7 +11,7 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { crc32 } from 'node:zlib';
 import fc from 'fast-check';
-import { rounds } from '../../../test/extent.ts';
+import { rounds, scaled } from '../../../test/extent.ts';
 import { crc32c } from '../../base/crc32c.ts';
 import { ALL_KEYS, compareKeys, relationBlockKey } from '../key.ts';
 import { verifyLayer } from '../scrub/scrub-layer.ts';
@@ -72,7 +72,7 @@ function blockOf(type: number, content: Buffer): Buffer {
   return block;
 }
 
-describe('a corrupt layer file is either read correctly or reported as corrupt', () => {
+describe('a corrupt layer file is either read correctly or reported as corrupt', scaled(), () => {
   let directory: string;
   let layer: LayerDescription;
   let whole: Buffer;

@@ -9,7 +9,7 @@ import { cpSync, existsSync, mkdtempSync, readdirSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
-import { rounds } from '../../../test/extent.ts';
+import { rounds, scaled } from '../../../test/extent.ts';
 import { advanceModel, newModel, sampledLsns } from '../../../test/pageserver/check-store.ts';
 import { RECORD_BYTES, ROOT, START_LSN } from '../../../test/pageserver/crash-writer.ts';
 import { FaultyDisk } from '../../../test/pageserver/faulty-disk.ts';
@@ -45,7 +45,7 @@ const LOCAL: readonly Step[] = [
 /** Crash points that are reached only when a pageserver starts with an empty disk. */
 const OF_EMPTY_DISKS: readonly Step[] = ['other layers removed', 'index taken', 'layer fetched'];
 
-describe(`uploaded data survives a pageserver crash or the loss of its disk (seed ${seed})`, () => {
+describe(`uploaded data survives a pageserver crash or the loss of its disk (seed ${seed})`, scaled(), () => {
   const model = newModel();
   /**
    * What the pageservers acknowledged before they were killed, and so must not lose. WAL up to `flushedLsn` is durable

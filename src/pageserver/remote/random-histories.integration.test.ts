@@ -18,7 +18,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { rounds } from '../../../test/extent.ts';
+import { rounds, scaled } from '../../../test/extent.ts';
 import { encodePoke, ModelTimeline } from '../../../test/pageserver/history-model.ts';
 import { remoteStore, NodeDeath, TestGenerations, TestNode } from '../../../test/pageserver/node.ts';
 import { FaultyStore, randomFaults } from '../../object-store/faulty-store.ts';
@@ -477,7 +477,7 @@ function generator(seed: number): () => number {
 
 test(
   `pages stay correct under random pageserver and store faults (seeds from ${firstSeed})`,
-  { timeout: 60_000 + 60_000 * runs },
+  { ...scaled(), timeout: 60_000 + 60_000 * runs },
   async () => {
     for (let seed = firstSeed; seed < firstSeed + runs; seed++) {
       const root = mkdtempSync(join(tmpdir(), 'strata-random-'));

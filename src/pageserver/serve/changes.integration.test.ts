@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, test } from 'node:test';
 import fc from 'fast-check';
-import { rounds } from '../../../test/extent.ts';
+import { rounds, scaled } from '../../../test/extent.ts';
 import { encodePoke, ModelTimeline, replayPoke } from '../../../test/pageserver/history-model.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -120,7 +120,7 @@ describe('a change scan lists the blocks that changed between two LSNs', () => {
     }
   }
 
-  test('a change scan lists every changed block and no unwritten one, in random histories', async () => {
+  test('a change scan lists every changed block and no unwritten one, in random histories', scaled(), async () => {
     const step = fc.tuple(fc.nat(99), fc.nat(), fc.nat(), fc.nat());
     await fc.assert(
       fc.asyncProperty(fc.array(step, { minLength: 10, maxLength: 110 }), fc.nat(), async (steps, seed) => {

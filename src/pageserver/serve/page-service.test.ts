@@ -6,7 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import fc from 'fast-check';
-import { rounds } from '../../../test/extent.ts';
+import { rounds, scaled } from '../../../test/extent.ts';
 import { replayPoke } from '../../../test/pageserver/history-model.ts';
 import { decodeHelloReply, encodePageHello, encodePageRequest, PageClient } from '../../api/pages.ts';
 import { createLog } from '../../base/log.ts';
@@ -27,7 +27,7 @@ const host = '127.0.0.1';
 const secret = Buffer.alloc(32, 7);
 const runs = rounds(20, 60);
 
-describe('one blocked or faulty client of the page service does not affect the others', () => {
+describe('one blocked or faulty client of the page service does not affect the others', scaled(), () => {
   let directory: string;
   let timelines: Timelines;
   let service: PageService;

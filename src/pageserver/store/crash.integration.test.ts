@@ -9,7 +9,7 @@ import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
-import { rounds } from '../../../test/extent.ts';
+import { rounds, scaled } from '../../../test/extent.ts';
 import { checkStore, newModel } from '../../../test/pageserver/check-store.ts';
 import { RECORD_BYTES, START_LSN } from '../../../test/pageserver/crash-writer.ts';
 import { FaultyDisk } from '../../../test/pageserver/faulty-disk.ts';
@@ -26,7 +26,7 @@ const ONCE: readonly Step[] = ['import folder made', 'imported layers written'];
 /** The approximate number of disk writes in one cycle of flushes, compactions, a branch and its deletion. */
 const CHANGES = 400;
 
-describe(`a pageserver's local storage loses no flushed data in a crash (seed ${seed})`, () => {
+describe(`a pageserver's local storage loses no flushed data in a crash (seed ${seed})`, scaled(), () => {
   const model = newModel();
   let scratch: string;
   let directory: string;

@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { afterEach, beforeEach, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import fc from 'fast-check';
-import { rounds } from '../../../test/extent.ts';
+import { rounds, scaled } from '../../../test/extent.ts';
 import { createLog } from '../../base/log.ts';
 import { encodePoke, ModelTimeline, replayPoke } from '../../../test/pageserver/history-model.ts';
 import { deltaRuns, RUNS_TO_MERGE } from '../upkeep/compaction-plan.ts';
@@ -233,7 +233,7 @@ describe('a pageserver creates, reads, reloads and deletes timelines correctly',
     assert.equal(replayed.length, 50);
   });
 
-  test('timeline reads return the written values after random flushes, branches and restarts', async () => {
+  test('timeline reads return the written values after random flushes, branches and restarts', scaled(), async () => {
     const keys = [
       relationSizeKey(1663, 5, 100, 0),
       relationBlockKey(1663, 5, 100, 0, 0),

@@ -2,6 +2,7 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { scaled } from '../../../test/extent.ts';
 import { testsVersion, VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { parseLsn } from '../lsn.ts';
 import { PG_VERSIONS } from '../version.ts';
@@ -10,7 +11,7 @@ import { encodePhysicalSlot } from './replication-slot.ts';
 for (const version of PG_VERSIONS) {
   test(
     `a physical slot has the bytes that Postgres ${version} writes`,
-    { skip: !testsVersion(version, 17) },
+    scaled(!testsVersion(version, 17)),
     async () => {
       await using postgres = new VanillaPostgres(version);
       await postgres.initdb();

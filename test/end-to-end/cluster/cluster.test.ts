@@ -13,7 +13,7 @@ import type { EndpointResponse } from '../../../src/api/v2/endpoints.ts';
 import type { SafekeeperList } from '../../../src/api/v2/safekeepers.ts';
 import { readCacheUse, readLending } from '../../../src/compute/pgdata/page-map.ts';
 import { noMinio } from '../../clients/programs.ts';
-import { isSlowRun, slowIf } from '../../extent.ts';
+import { isSlowRun, scaled, slowIf } from '../../extent.ts';
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
 import { REAL_HEARTBEATS, TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
@@ -98,7 +98,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
   });
   after(() => cluster.destroy());
 
-  test("a cluster serves queries, and a new branch has its parent's data", async () => {
+  test("a cluster serves queries, and a new branch has its parent's data", scaled(), async () => {
     await cluster.sql(main, `CREATE TABLE items (id int PRIMARY KEY, "$" text); INSERT INTO items VALUES (1, 'one')`);
     await prepare(() => cluster.connect(main));
     await cluster.cli(['branches', 'create', 'dev']);

@@ -7,7 +7,7 @@ import { after, before, suite, test } from 'node:test';
 import { Client } from 'pg';
 import type { ComputeResources } from '../../../src/api/v2/monitoring.ts';
 import { CACHE_FILE, readCacheMark } from '../../../src/compute/pgdata/cache.ts';
-import { isSlowRun } from '../../extent.ts';
+import { isSlowRun, scaled } from '../../extent.ts';
 import { NO_BORROWING, TestPlatform, waitUntil, withoutVerification } from '../../harness/platform.ts';
 
 const MB = 1024 ** 2;
@@ -73,7 +73,7 @@ suite('a host that is short of memory or disk suspends computes and evicts cache
     await session.end();
   });
 
-  test('a wake waits until memory is free, and is cancelled if its client disconnects', async () => {
+  test('a wake waits until memory is free, and is cancelled if its client disconnects', scaled(), async () => {
     const sessions = [await platform.connect(a.uri), await platform.connect(c.uri)];
     const impatient = new Client({ connectionString: withoutVerification(b.uri) });
     const refused = assert.rejects(impatient.connect());
@@ -124,7 +124,7 @@ suite('a host that is short of memory or disk suspends computes and evicts cache
     assert.match((await platform.cli(['storage'])).stdout, /^compute caches .* of 256 MB \(.* shared, .* private\)$/m);
   });
 
-  test("running computes' cached pages are evicted when they exceed the host's disk budget", async () => {
+  test("running computes' cached pages are evicted when they exceed the host's disk budget", scaled(), async () => {
     const session = await platform.connect(a.uri);
     // Store one row per page, which produces 290 MB of pages with little WAL.
     await session.query(`CREATE TABLE big (n int, filler text) WITH (fillfactor = 10);

@@ -11,6 +11,7 @@ import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
 import { freePort } from '../../../src/base/net/free-port.ts';
 import { noDebianPostgres } from '../../clients/programs.ts';
+import { scaled } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { amcheck, testsVersion, VanillaPostgres } from '../../harness/vanilla.ts';
 
@@ -78,7 +79,7 @@ describe('text in a new project follows the C.UTF-8 locale', () => {
 
   for (const version of [15, 16, 17, 18, 19]) {
     if (!testsVersion(version, 15)) continue;
-    test(`text in Postgres ${version} behaves as with C.UTF-8, in initial and new databases`, async () => {
+    test(`text in Postgres ${version} behaves as with C.UTF-8, in initial and new databases`, scaled(), async () => {
       await using server = new VanillaPostgres(version);
       const builtin = version < 17 ? [] : ['--locale-provider=builtin', '--builtin-locale=C.UTF-8'];
       await server.initdb(['--encoding=UTF8', '--locale=C.UTF-8', ...builtin]);

@@ -12,7 +12,7 @@ import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { noPgjdbc, PGJDBC } from '../../clients/programs.ts';
-import { isSlowRun } from '../../extent.ts';
+import { isSlowRun, scaled } from '../../extent.ts';
 import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 
@@ -28,7 +28,7 @@ for (const [name, args] of Object.entries({
   'one safekeeper': [],
   ...(isSlowRun ? { 'three safekeepers': QUORUM } : {}),
 })) {
-  describe(`a branch publishes its changes by logical replication, when it uses ${name}`, () => {
+  describe(`a branch publishes its changes by logical replication, when it uses ${name}`, scaled(), () => {
     let platform: TestPlatform;
     let subscriber: VanillaPostgres;
     let target: Client;

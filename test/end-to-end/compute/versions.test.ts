@@ -1,6 +1,7 @@
 /** Tests projects of every supported Postgres major version on one platform. */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
+import { scaled } from '../../extent.ts';
 import { QUORUM, TestPlatform } from '../../harness/platform.ts';
 import { testsVersion } from '../../harness/vanilla.ts';
 import { checkVersion, placeOf, restartCold } from './version-workload.ts';
@@ -17,16 +18,20 @@ describe('one platform runs projects of different Postgres major versions', () =
 
   for (const version of [15, 16, 18, 19]) {
     if (!testsVersion(version, 15)) continue;
-    test(`Postgres ${version} gives the same results after a cold start, a suspend and branching`, async () => {
-      const args = ['projects', 'create', '--name', `of-${version}`, '--pg-version', String(version)];
-      const created = await platform.cliJson<{
-        project: { id: string; pg_version: number };
-        connection_uris: { connection_uri: string }[];
-      }>(args);
-      assert.equal(created.project.pg_version, version);
-      const uri = created.connection_uris[0]?.connection_uri ?? '';
-      await checkVersion(await placeOf(platform, created.project.id, uri), version);
-    });
+    test(
+      `Postgres ${version} gives the same results after a cold start, a suspend and branching`,
+      scaled(),
+      async () => {
+        const args = ['projects', 'create', '--name', `of-${version}`, '--pg-version', String(version)];
+        const created = await platform.cliJson<{
+          project: { id: string; pg_version: number };
+          connection_uris: { connection_uri: string }[];
+        }>(args);
+        assert.equal(created.project.pg_version, version);
+        const uri = created.connection_uris[0]?.connection_uri ?? '';
+        await checkVersion(await placeOf(platform, created.project.id, uri), version);
+      },
+    );
   }
 
   test('an owner can use the features that are new in Postgres 19', async () => {

@@ -12,6 +12,7 @@ import { CONTROL_FILE_PATH, decodeControlFile } from '../../../src/postgres/cont
 import { forgeShutdownCheckpoint } from '../../../src/postgres/forge-checkpoint.ts';
 import { segmentStart, WAL_SEGMENT_SIZE } from '../../../src/postgres/lsn.ts';
 import { PG_VERSIONS } from '../../../src/postgres/version.ts';
+import { scaled } from '../../extent.ts';
 import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { testsVersion, VanillaPostgres } from '../../harness/vanilla.ts';
 
@@ -112,7 +113,7 @@ describe('a branch starts correctly after many transactions, and across wraparou
 
   test(
     'multixact offsets of Postgres 19 go past 2^32, and old members are removed',
-    { skip: !testsVersion(19, 16) },
+    scaled(!testsVersion(19, 16)),
     async () => {
       await using server = new VanillaPostgres(19);
       await server.initdb();
@@ -159,7 +160,7 @@ describe('a branch starts correctly after many transactions, and across wraparou
 
   for (const version of PG_VERSIONS) {
     if (!testsVersion(version, 16)) continue;
-    test(`cold starts work just before and after XID wraparound (Postgres ${version})`, async () => {
+    test(`cold starts work just before and after XID wraparound (Postgres ${version})`, scaled(), async () => {
       await using server = new VanillaPostgres(version);
       await makeOldCluster(server);
       const args = ['import', '--pgdata', server.dataDir, '--name', `old-${version}`];

@@ -7,7 +7,7 @@ import { cpSync, existsSync, mkdtempSync, readdirSync, rmSync, statSync } from '
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
-import { isSlowRun, slow } from '../../extent.ts';
+import { isSlowRun, scaled, slow } from '../../extent.ts';
 import { MergedBranches } from '../merge/merged-branches.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { stagedByGit } from '../../clients/git.ts';
@@ -188,7 +188,7 @@ test('a backup under writes is complete and incremental, and starts a second pla
   assert(existsSync(join(directory, 'backup.json')));
 });
 
-test('backups stay complete while branches come and go, or if the platform is killed', async () => {
+test('backups stay complete while branches come and go, or if the platform is killed', scaled(), async () => {
   const directory = join(folder, 'busy');
   let isOver = false;
   const churn = (async () => {

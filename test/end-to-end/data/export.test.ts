@@ -7,6 +7,7 @@ import { execFileSync } from 'node:child_process';
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
+import { scaled } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import {
   amcheck,
@@ -115,7 +116,7 @@ describe('strata export writes a data directory that a plain Postgres starts fro
 
   for (const version of [15, 16, 17, 18, 19]) {
     if (!testsVersion(version, 18)) continue;
-    test(`a plain Postgres ${version} starts from an export of the head and of an old LSN`, async () => {
+    test(`a plain Postgres ${version} starts from an export of the head and of an old LSN`, scaled(), async () => {
       const project = await createProject(platform, version);
       await makeContents(platform, project.uri);
       const client = await platform.connect(project.uri);

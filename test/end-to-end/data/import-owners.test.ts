@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
-import { slow } from '../../extent.ts';
+import { scaled, slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { testsVersion, VanillaPostgres } from '../../harness/vanilla.ts';
 
@@ -66,7 +66,7 @@ before(async () => (platform = await TestPlatform.start({ args: ['--pg-version',
 after(() => platform?.destroy());
 
 for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
-  describe(`importing a Postgres ${version} data directory preserves owners and grants`, () => {
+  describe(`importing a Postgres ${version} data directory preserves owners and grants`, scaled(), () => {
     let imported: { project_id: string; connection_uri: string; notes: string[] };
     const rolledBack = (sql: string, uri = imported.connection_uri) => platform.psql(`BEGIN; ${sql}; ROLLBACK`, uri);
     const createBranch = async (name: string, ...options: string[]): Promise<string> => {

@@ -9,6 +9,7 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
 import { DEBIAN_BIN_DIR, noDebianPostgres } from '../../clients/programs.ts';
+import { scaled } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import {
   amcheck,
@@ -130,7 +131,7 @@ describe('strata import --pgdata creates a project from a data directory', () =>
     [19, true],
   ] as const) {
     if (!testsVersion(version, 18)) continue;
-    test(`Postgres ${version} ${checksums ? 'with' : 'without'} checksums imports and exports`, async () => {
+    test(`Postgres ${version} ${checksums ? 'with' : 'without'} checksums imports and exports`, scaled(), async () => {
       await using server = new VanillaPostgres(version);
       await server.initdb(version < 18 && checksums ? ['--data-checksums'] : []);
       await server.start(SETTINGS);

@@ -11,7 +11,7 @@ import { runPgDump } from '../../../src/pg-tools/pg-dump/pg-dump.ts';
 import { BUNDLED } from '../../../src/pg-tools/pg-dump/programs.ts';
 import { formatLsn, parseLsn } from '../../../src/postgres/lsn.ts';
 import { fillTables, runLoad } from '../../clients/pgbench.ts';
-import { rounds } from '../../extent.ts';
+import { rounds, scaled } from '../../extent.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { kill, TestPlatform } from '../../harness/platform.ts';
 import { amcheck, contentsOf } from '../../harness/vanilla.ts';
@@ -79,7 +79,7 @@ test("the source's functions run as the project's role, and cannot leave it", as
   await write('DROP TABLE probes');
 });
 
-test('under load, every LSN of a followed branch shows a consistent state of the source', async () => {
+test('under load, every LSN of a followed branch shows a consistent state of the source', scaled(), async () => {
   const position = async (name: string): Promise<number> => {
     const { id } = await prod.child(name);
     const { body } = await platform.api('GET', `/projects/${prod.id}/branches/${id}`);

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { after, afterEach, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Dice } from '../../../src/merge/testing/random-schemas.test-data.ts';
-import { rounds } from '../../extent.ts';
+import { rounds, scaled } from '../../extent.ts';
 import { FollowedSource, SOURCE_PASSWORD } from '../../harness/follow/followed-source.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import {
@@ -39,55 +39,59 @@ after(() => platform.destroy());
 const promote = (standby: FollowedSource) => standby.sql('SELECT pg_promote()', 'postgres');
 const restartPlatform = () => platform.killEverything().then(() => platform.start());
 
-test('killing a process during or after the first copy loses no row, and leaves no files behind', async () => {
-  await using source = await FollowedSource.create();
-  using link = await SourceLink.to(source);
-  await source.sql(CREATE);
-  let held = link.hold(8 * MB);
-  await using follow = await PhysicalFollow.start(api, link.url, 'killed');
-  const interruptions: (() => unknown)[] = [
-    () => link.cut(),
-    () => platform.killService('pageserver'),
-    restartPlatform,
-    () => source.sql('CREATE DATABASE copied STRATEGY FILE_COPY'),
-  ];
-  for (const interrupt of interruptions) {
-    const resume = await held;
-    await follow.until('a part is stored', ({ copy }) => (copy?.done_bytes ?? 0) >= 2 * MB);
-    // Pause the next attempt at the base backup, which each interruption must cause.
-    held = link.hold(8 * MB);
-    await interrupt();
-    resume();
-  }
-  (await held)();
-  await follow.catchUp(source);
-  const incoming = join(platform.dataDir, 'pageserver', 'incoming');
-  assert.deepEqual(existsSync(incoming) ? readdirSync(incoming) : [], []);
-
-  const faults: (() => unknown)[] = [
-    () => link.cut(),
-    () => source.postgres.stop('immediate').then(() => source.start()),
-    () => platform.killService('safekeeper 1'),
-    () => platform.killService('pageserver'),
-    () => source.postgres.stop().then(() => source.start()),
-    restartPlatform,
-  ];
-  const dice = new Dice(SEED);
-  for (let round = 0; round < rounds(faults.length, 100); round++) {
-    const writer = await source.connect();
-    const stop = new AbortController();
-    const writing = (async () => {
-      while (!stop.signal.aborted) await writer.query(INSERT).then(() => sleep(dice.roll(20)));
-    })().catch(() => {});
-    await sleep(dice.roll(200));
-    await faults[round % faults.length]!();
-    stop.abort();
-    await writing;
-    await writer.end();
+test(
+  'killing a process during or after the first copy loses no row, and leaves no files behind',
+  scaled(),
+  async () => {
+    await using source = await FollowedSource.create();
+    using link = await SourceLink.to(source);
+    await source.sql(CREATE);
+    let held = link.hold(8 * MB);
+    await using follow = await PhysicalFollow.start(api, link.url, 'killed');
+    const interruptions: (() => unknown)[] = [
+      () => link.cut(),
+      () => platform.killService('pageserver'),
+      restartPlatform,
+      () => source.sql('CREATE DATABASE copied STRATEGY FILE_COPY'),
+    ];
+    for (const interrupt of interruptions) {
+      const resume = await held;
+      await follow.until('a part is stored', ({ copy }) => (copy?.done_bytes ?? 0) >= 2 * MB);
+      // Pause the next attempt at the base backup, which each interruption must cause.
+      held = link.hold(8 * MB);
+      await interrupt();
+      resume();
+    }
+    (await held)();
     await follow.catchUp(source);
-  }
-  await follow.assertEqual(source, ['shop', 'copied']);
-});
+    const incoming = join(platform.dataDir, 'pageserver', 'incoming');
+    assert.deepEqual(existsSync(incoming) ? readdirSync(incoming) : [], []);
+
+    const faults: (() => unknown)[] = [
+      () => link.cut(),
+      () => source.postgres.stop('immediate').then(() => source.start()),
+      () => platform.killService('safekeeper 1'),
+      () => platform.killService('pageserver'),
+      () => source.postgres.stop().then(() => source.start()),
+      restartPlatform,
+    ];
+    const dice = new Dice(SEED);
+    for (let round = 0; round < rounds(faults.length, 100); round++) {
+      const writer = await source.connect();
+      const stop = new AbortController();
+      const writing = (async () => {
+        while (!stop.signal.aborted) await writer.query(INSERT).then(() => sleep(dice.roll(20)));
+      })().catch(() => {});
+      await sleep(dice.roll(200));
+      await faults[round % faults.length]!();
+      stop.abort();
+      await writing;
+      await writer.end();
+      await follow.catchUp(source);
+    }
+    await follow.assertEqual(source, ['shop', 'copied']);
+  },
+);
 
 test('following continues after a crash of the source has left an incomplete WAL record', async () => {
   await using source = await FollowedSource.create();

@@ -11,7 +11,7 @@ import { Dice } from '../../../src/merge/testing/random-schemas.test-data.ts';
 import { formatLsn, parseLsn } from '../../../src/postgres/lsn.ts';
 import { fillTables, runLoad } from '../../clients/pgbench.ts';
 import { CONDA_BIN_DIR, noCondaPostgres } from '../../clients/programs.ts';
-import { rounds, slow } from '../../extent.ts';
+import { rounds, scaled, slow } from '../../extent.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { contentsOf as definitionsOf } from '../../harness/schema-contents.ts';
@@ -48,44 +48,48 @@ async function schemasOf(client: Client): Promise<string[]> {
     .sort();
 }
 
-test('children of a followed branch under load are consistent at random LSNs after the first copy', async () => {
-  await using source = await FollowedSource.create({
-    initdbArgs: ['--data-checksums'],
-    settings: { wal_level: 'replica', wal_compression: 'pglz', full_page_writes: 'off', shared_buffers: '4MB' },
-  });
-  using link = await SourceLink.to(source);
-  await fillTables(() => source.connect(), 2);
-  const stop = new AbortController();
-  const load = runLoad(() => source.connect(), { clients: 2, signal: stop.signal });
-  const held = link.hold(30 * MB);
-  await using follow = await PhysicalFollow.start(api, link.url, 'bank');
-  const resume = await held;
-  const { copy } = await follow.until('the copy shows progress', (each) => (each.copy?.done_bytes ?? 0) > 20 * MB);
-  assert(copy!.total_bytes > 50 * MB);
-  await source.sql('CHECKPOINT', 'postgres');
-  resume();
-  await follow.until('the copy is complete', ({ state }) => state === 'following');
-  await runLoad(() => source.connect(), { clients: 1, transactions: rounds(200, 5000) });
-  stop.abort();
-  await load;
-  await follow.assertEqual(source);
+test(
+  'children of a followed branch under load are consistent at random LSNs after the first copy',
+  scaled(),
+  async () => {
+    await using source = await FollowedSource.create({
+      initdbArgs: ['--data-checksums'],
+      settings: { wal_level: 'replica', wal_compression: 'pglz', full_page_writes: 'off', shared_buffers: '4MB' },
+    });
+    using link = await SourceLink.to(source);
+    await fillTables(() => source.connect(), 2);
+    const stop = new AbortController();
+    const load = runLoad(() => source.connect(), { clients: 2, signal: stop.signal });
+    const held = link.hold(30 * MB);
+    await using follow = await PhysicalFollow.start(api, link.url, 'bank');
+    const resume = await held;
+    const { copy } = await follow.until('the copy shows progress', (each) => (each.copy?.done_bytes ?? 0) > 20 * MB);
+    assert(copy!.total_bytes > 50 * MB);
+    await source.sql('CHECKPOINT', 'postgres');
+    resume();
+    await follow.until('the copy is complete', ({ state }) => state === 'following');
+    await runLoad(() => source.connect(), { clients: 1, transactions: rounds(200, 5000) });
+    stop.abort();
+    await load;
+    await follow.assertEqual(source);
 
-  const rejection = await follow.child({ parent_lsn: '0/1' }).then(String, String);
-  const [first, last] = /oldest (\w+\/\w+), newest (\w+\/\w+)/.exec(rejection)!.slice(1).map(parseLsn) as [
-    number,
-    number,
-  ];
-  await assert.rejects(follow.child({ parent_lsn: formatLsn(first - 8) }), /before the beginning/);
-  const dice = new Dice(SEED);
-  // The WAL after the backup's end begins with the padding of a segment switch.
-  const busy = Math.ceil(first / (16 * MB)) * 16 * MB;
-  for (const lsn of [first, ...Array.from({ length: rounds(1, 100) }, () => busy + dice.roll(last - busy))]) {
-    await using child = await follow.child({ parent_lsn: formatLsn(lsn) });
-    assert.equal(await child.value(BALANCES_AGREE), 't', `at ${formatLsn(lsn)}`);
-    const admin = await platform.connectAdmin(child.endpointId, 'shop');
-    assert.deepEqual(await amcheck(admin).finally(() => admin.end()), []);
-  }
-});
+    const rejection = await follow.child({ parent_lsn: '0/1' }).then(String, String);
+    const [first, last] = /oldest (\w+\/\w+), newest (\w+\/\w+)/.exec(rejection)!.slice(1).map(parseLsn) as [
+      number,
+      number,
+    ];
+    await assert.rejects(follow.child({ parent_lsn: formatLsn(first - 8) }), /before the beginning/);
+    const dice = new Dice(SEED);
+    // The WAL after the backup's end begins with the padding of a segment switch.
+    const busy = Math.ceil(first / (16 * MB)) * 16 * MB;
+    for (const lsn of [first, ...Array.from({ length: rounds(1, 100) }, () => busy + dice.roll(last - busy))]) {
+      await using child = await follow.child({ parent_lsn: formatLsn(lsn) });
+      assert.equal(await child.value(BALANCES_AGREE), 't', `at ${formatLsn(lsn)}`);
+      const admin = await platform.connectAdmin(child.endpointId, 'shop');
+      assert.deepEqual(await amcheck(admin).finally(() => admin.end()), []);
+    }
+  },
+);
 
 const SOURCES = [
   { version: 15, methods: ['pglz'], skip: false },
@@ -96,7 +100,7 @@ const SOURCES = [
 ];
 
 for (const { version, methods, skip, ...build } of SOURCES) {
-  test(`changes during and after the base backup of Postgres ${version} are replicated`, { skip }, async () => {
+  test(`changes during and after the base backup of Postgres ${version} are replicated`, scaled(skip), async () => {
     const settings = { max_prepared_transactions: '4', wal_log_hints: 'on', autovacuum: 'off' };
     await using source = await FollowedSource.create({ version, ...build, settings });
     using link = await SourceLink.to(source);

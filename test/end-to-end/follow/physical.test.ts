@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { after, afterEach, before, test } from 'node:test';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import { formatLsn, parseLsn } from '../../../src/postgres/lsn.ts';
-import { rounds } from '../../extent.ts';
+import { rounds, scaled } from '../../extent.ts';
 import { FollowedSource, SOURCE_PASSWORD } from '../../harness/follow/followed-source.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { onOneMachine, PhysicalFollow, type Platform, valueOf } from './physical-follow.ts';
@@ -90,7 +90,7 @@ test('a child of a followed branch is current, writable, and isolated from produ
   assert.equal(await source.sql('SELECT count(*) FROM orders'), '101');
 });
 
-test('an adoption that was interrupted at any point is completed before a client connects', async () => {
+test('an adoption that was interrupted at any point is completed before a client connects', scaled(), async () => {
   await source.sql('CREATE DATABASE closed', 'postgres');
   const mapping = `CREATE EXTENSION postgres_fdw; CREATE SERVER prod FOREIGN DATA WRAPPER postgres_fdw;
     CREATE USER MAPPING FOR PUBLIC SERVER prod OPTIONS (user 'app', password 'hunter2');

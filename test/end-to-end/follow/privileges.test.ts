@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import type { Follow, Login } from '../../../src/api/v2/follow/follows.ts';
 import { seededRandom } from '../../../src/sharding/plan/random-statements.test-data.ts';
-import { rounds } from '../../extent.ts';
+import { rounds, scaled } from '../../extent.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { failure, FollowedProject } from './followed-platform.ts';
@@ -38,37 +38,41 @@ function cutover({ id }: FollowedProject, passwords: string): string[] {
 }
 
 for (const method of ['logical', 'physical']) {
-  test(`random privileges act alike in the source, a child and after a ${method} cutover (seed ${SEED})`, async () => {
-    await using source = await FollowedSource.create();
-    const [admin, random] = [await source.connect('postgres'), seededRandom(SEED)];
-    const change = async (): Promise<void> => {
-      for (let i = 0; i < CHANGES_PER_ROUND; i++) {
-        await admin.query(randomChange(random)).catch((error: Error) => assert.doesNotMatch(error.message, /syntax/));
-      }
-    };
-    const assertSame = async (role: string, uri: string): Promise<void> =>
-      assert.deepEqual(await outcomesOf(await platform.connect(uri)), await outcomesOf(await source.connect(role)));
-    await admin.query(`DROP ROLE rds_superuser; GRANT pg_read_all_data, pg_monitor TO app; ALTER ROLE app BYPASSRLS`);
-    await admin.query(SETUP);
-    await change();
-    const project = await follow(source, method, '--unrestricted');
-    for (let round = 0; round < rounds(1, 10); round++) {
+  test(
+    `random privileges act alike in the source, a child and after a ${method} cutover (seed ${SEED})`,
+    scaled(),
+    async () => {
+      await using source = await FollowedSource.create();
+      const [admin, random] = [await source.connect('postgres'), seededRandom(SEED)];
+      const change = async (): Promise<void> => {
+        for (let i = 0; i < CHANGES_PER_ROUND; i++) {
+          await admin.query(randomChange(random)).catch((error: Error) => assert.doesNotMatch(error.message, /syntax/));
+        }
+      };
+      const assertSame = async (role: string, uri: string): Promise<void> =>
+        assert.deepEqual(await outcomesOf(await platform.connect(uri)), await outcomesOf(await source.connect(role)));
+      await admin.query(`DROP ROLE rds_superuser; GRANT pg_read_all_data, pg_monitor TO app; ALTER ROLE app BYPASSRLS`);
+      await admin.query(SETUP);
       await change();
-      await project.applied(await source.sql('SELECT pg_current_wal_lsn()'));
-      const { id } = await project.child(`round-${round}`);
-      for (const role of LOGINS) await assertSame(role, await uriOf(project, id, role));
-    }
-    await change();
-    const { logins } = await platform.cliJson<{ logins: Login[] }>(cutover(project, `ann=${PASSWORD}\n`));
-    for (const role of LOGINS) {
-      const login = logins.find((each) => each.role === role)!;
-      for (const url of [new URL(login.connection_uri), new URL(login.pooled_connection_uri)]) {
-        if (role === 'ann') assert.equal(decodeURIComponent(url.password), PASSWORD);
-        else if (method === 'physical') url.password = 'old';
-        await assertSame(role, url.href);
+      const project = await follow(source, method, '--unrestricted');
+      for (let round = 0; round < rounds(1, 10); round++) {
+        await change();
+        await project.applied(await source.sql('SELECT pg_current_wal_lsn()'));
+        const { id } = await project.child(`round-${round}`);
+        for (const role of LOGINS) await assertSame(role, await uriOf(project, id, role));
       }
-    }
-  });
+      await change();
+      const { logins } = await platform.cliJson<{ logins: Login[] }>(cutover(project, `ann=${PASSWORD}\n`));
+      for (const role of LOGINS) {
+        const login = logins.find((each) => each.role === role)!;
+        for (const url of [new URL(login.connection_uri), new URL(login.pooled_connection_uri)]) {
+          if (role === 'ann') assert.equal(decodeURIComponent(url.password), PASSWORD);
+          else if (method === 'physical') url.password = 'old';
+          await assertSame(role, url.href);
+        }
+      }
+    },
+  );
 
   test(`a restricted ${method} copy keeps the owner's defaults, and hides its passwords from children`, async () => {
     await using source = await FollowedSource.create();

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import type { Follow } from '../../../src/api/v2/follow/follows.ts';
 import { noPsql } from '../../clients/programs.ts';
-import { rounds } from '../../extent.ts';
+import { rounds, scaled } from '../../extent.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { lastCommitOf, LOSSES, ROW_MISTAKES, runRound, SCHEMA } from '../merge/mistakes.ts';
@@ -19,7 +19,7 @@ after(() => platform?.destroy());
 for (const method of ['logical', 'physical'] as const) {
   test(
     `a repair script reverts a commit of a source that is followed by the ${method} method`,
-    { skip: noPsql },
+    scaled(noPsql),
     async () => {
       await using source = await FollowedSource.create({ settings: { max_prepared_transactions: '2' } });
       await source.sql('GRANT SET ON PARAMETER session_replication_role TO rds_superuser', 'postgres');

@@ -1,13 +1,13 @@
 /** Runs the seeded test of recovery with a machine that never returns. */
 import { test } from 'node:test';
 import { noMinio } from '../../clients/programs.ts';
-import { slow } from '../../extent.ts';
+import { scaled, slow } from '../../extent.ts';
 import { QUORUM } from '../../harness/platform.ts';
 import { startMinio } from '../../object-store/s3-servers.ts';
 import { LostMachines } from './lost-machines.ts';
 import { loseAtRandom } from './random-loss.ts';
 
-test('each branch of a destroyed machine comes back as a prefix of its history', async (t) => {
+test('each branch of a destroyed machine comes back as a prefix of its history', scaled(), async (t) => {
   await using machines = new LostMachines();
   await loseAtRandom(t, machines, 'destroyed');
 });

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { FOLLOW_METHODS } from '../../../src/api/follow/follower.ts';
 import type { Follow } from '../../../src/api/v2/follow/follows.ts';
-import { isSlowRun } from '../../extent.ts';
+import { isSlowRun, scaled } from '../../extent.ts';
 import { runCommand } from '../../harness/cli.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
@@ -56,7 +56,7 @@ function confirmed(lsn: string): Promise<void> {
   return waitUntil(async () => (await slotsPast(lsn)) === '2', `both slots have passed ${lsn}`, 60_000);
 }
 
-test('the source keeps no WAL for an outage of the store', async (t) => {
+test('the source keeps no WAL for an outage of the store', scaled(), async (t) => {
   renameSync(store, `${store}-away`);
   t.after(() => {
     rmSync(store, { recursive: true, force: true }); // A put in progress can leave empty directories.

@@ -8,7 +8,7 @@ import { after, before, describe, test } from 'node:test';
 import type { OperationList } from '../../../src/api/v2/operations.ts';
 import type { BranchStorage } from '../../../src/api/v2/storage.ts';
 import { SqliteDatabase } from '../../../src/control/metadata/sqlite-database.ts';
-import { isSlowRun } from '../../extent.ts';
+import { slowIf } from '../../extent.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const RESERVE_FILES = 128;
@@ -22,7 +22,7 @@ interface Branch {
 }
 
 describeFullDisk('one safekeeper', []);
-if (isSlowRun) describeFullDisk('three safekeepers', QUORUM);
+describeFullDisk('three safekeepers', QUORUM);
 
 function describeFullDisk(title: string, args: readonly string[]): void {
   const skip = !canMount() && 'no file system can be mounted here';
@@ -73,7 +73,7 @@ function describeFullDisk(title: string, args: readonly string[]): void {
     assert.equal(existsSync(cacheDir), false);
   };
 
-  describe(`a platform with ${title} survives a full disk`, { skip }, () => {
+  describe(`a platform with ${title} survives a full disk`, slowIf(args === QUORUM, skip), () => {
     before(async () => {
       disk = mount();
       ballast = join(disk, 'ballast');

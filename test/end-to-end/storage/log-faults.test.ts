@@ -3,7 +3,7 @@
  * For many rounds, run `bin/node test/end-to-end/storage/log-faults.ts --rounds 200`.
  */
 import { test, type TestContext } from 'node:test';
-import { isSlowRun } from '../../extent.ts';
+import { isSlowRun, scaled } from '../../extent.ts';
 import { type FaultOptions, type FaultReport, runFaults } from './log-faults.ts';
 import { runOwnWalFaults, SUSPENDS } from './own-wal-faults.ts';
 
@@ -28,6 +28,6 @@ test('with one safekeeper, no acknowledged commit is lost in crashes and power c
 
 test(
   'no acknowledged commit is lost when an endpoint is repeatedly suspended under load',
-  { timeout: 300_000 },
+  { ...scaled(), timeout: 300_000 },
   (context) => runSome(context, (options) => runOwnWalFaults({ ...options, choice: SUSPENDS }), isSlowRun ? 30 : 10),
 );

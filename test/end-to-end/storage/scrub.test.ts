@@ -1,7 +1,7 @@
 /** Checks that scrub reports no false positives on a running platform, also while clients write. */
 import assert from 'node:assert/strict';
 import { describe, test } from 'node:test';
-import { isSlowRun } from '../../extent.ts';
+import { isSlowRun, scaled } from '../../extent.ts';
 import { startScrubbedPlatform } from './scrubbed-platform.ts';
 
 const { platform, pageserver, timelineId, stored, scrub } = await startScrubbedPlatform();
@@ -25,7 +25,7 @@ describe('scrub reports no problem on a healthy platform', () => {
     assert.match(stdout, /^no corruption found$/m);
   });
 
-  test('scrub reports no false positive during writes and flushes', async () => {
+  test('scrub reports no false positive during writes and flushes', scaled(), async () => {
     await platform.fillPgbench(1);
     const scrubs = isSlowRun ? 3 : 1;
     const load = platform.pgbench({ clients: 2, seconds: 5 * scrubs });

@@ -4,7 +4,7 @@ import { rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { isSlowRun } from '../../extent.ts';
+import { isSlowRun, scaled } from '../../extent.ts';
 import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const SCALE = Number(process.env['STRATA_TEST_PGBENCH_SCALE'] ?? (isSlowRun ? 10 : 2));
@@ -31,7 +31,7 @@ function assertBalanced(line: string): number {
   return Number(count);
 }
 
-describe('committed data survives crashes under pgbench load', () => {
+describe('committed data survives crashes under pgbench load', scaled(), () => {
   let platform: TestPlatform;
 
   before(async () => {
