@@ -3,7 +3,7 @@
  * numbers and names.
  */
 import assert from 'node:assert/strict';
-import { after, before, test } from 'node:test';
+import { after, before, describe, test } from 'node:test';
 import type { MergeAnswer } from '../../../src/api/v2/merges.ts';
 import { MergedBranches } from './merged-branches.ts';
 import { TestPlatform } from '../../harness/platform.ts';
@@ -83,19 +83,196 @@ test("a cherry-pick's WHERE condition does not use operators that the table's ow
   assert.equal(await branches.run('main', 'TABLE tenant.notes'), 'a');
 });
 
-test("casts, checks and views in a merge use the database's time zone", async () => {
-  await sides(
-    'times',
-    `CREATE TABLE events (id int PRIMARY KEY, at timestamp); INSERT INTO events VALUES (1, '2020-01-02 00:30')`,
-    `ALTER TABLE events ALTER at TYPE timestamptz, ADD CHECK (at::date >= '2020-01-02'); ` +
-      'CREATE MATERIALIZED VIEW days AS SELECT DISTINCT at::date FROM events',
-    `INSERT INTO events VALUES (2, '2020-01-02 00:30')`,
-  );
-  assert.deepEqual((await branches.merge('times')).conflicts, []);
-  assert.equal(
-    await branches.run('main', 'SELECT DISTINCT at FROM events; TABLE days'),
-    '2020-01-02 00:30:00+01\n2020-01-02',
-  );
+interface Case {
+  readonly name: string;
+  readonly sides: readonly [base: string, theirs: string, ours?: string];
+}
+
+/** Makes the changes of all cases in one branch and in `main`, and merges them at once. */
+async function mergeTogether(name: string, cases: readonly Case[]): Promise<void> {
+  const sqlOf = (side: number): string => cases.map((each) => each.sides[side] ?? '').join('; ');
+  await sides(name, sqlOf(0), sqlOf(1), sqlOf(2));
+  assert.deepEqual((await branches.merge(name)).conflicts, []);
+}
+
+const BOTH =
+  'ALTER TABLE alike ALTER n TYPE bigint; CREATE TABLE twice (id int PRIMARY KEY); ' + `CREATE TYPE size AS ENUM ('s')`;
+
+const MERGED: readonly (Case & { readonly check: () => Promise<void> })[] = [
+  {
+    name: "casts, checks and views in a merge use the database's time zone",
+    sides: [
+      `CREATE TABLE events (id int PRIMARY KEY, at timestamp); INSERT INTO events VALUES (1, '2020-01-02 00:30')`,
+      `ALTER TABLE events ALTER at TYPE timestamptz, ADD CHECK (at::date >= '2020-01-02'); ` +
+        'CREATE MATERIALIZED VIEW days AS SELECT DISTINCT at::date FROM events',
+      `INSERT INTO events VALUES (2, '2020-01-02 00:30')`,
+    ],
+    check: async () => {
+      assert.equal(
+        await branches.run('main', 'SELECT DISTINCT at FROM events; TABLE days'),
+        '2020-01-02 00:30:00+01\n2020-01-02',
+      );
+    },
+  },
+  {
+    name: 'a merge applies OWNED BY when either the sequence or its table is new',
+    sides: [
+      'CREATE TABLE tickets (id int PRIMARY KEY); CREATE SEQUENCE loose',
+      `CREATE SEQUENCE numbers OWNED BY tickets.id; ALTER TABLE tickets ALTER id SET DEFAULT nextval('numbers');
+      INSERT INTO tickets DEFAULT VALUES;
+     CREATE TABLE fresh (id int); ALTER SEQUENCE loose OWNED BY fresh.id`,
+    ],
+    check: async () => {
+      const sees =
+        `SELECT pg_get_serial_sequence('tickets', 'id'), pg_get_serial_sequence('fresh', 'id'), ` +
+        `nextval('numbers') > 1`;
+      assert.equal(await branches.run('main', sees), 'public.numbers|public.loose|t');
+    },
+  },
+  {
+    name: 'a merge applies DETACH PARTITION and a change from serial to identity without data loss',
+    sides: [
+      `CREATE TABLE parts (id int PRIMARY KEY, a text) PARTITION BY LIST (id); CREATE TABLE part
+      PARTITION OF parts DEFAULT; INSERT INTO parts VALUES (1, 'a');
+     CREATE TABLE widened (id serial PRIMARY KEY); INSERT INTO widened DEFAULT VALUES`,
+      `ALTER TABLE parts DETACH PARTITION part; ALTER TABLE parts RENAME a TO b;
+     ALTER TABLE widened ALTER id DROP DEFAULT, ALTER id TYPE bigint; DROP SEQUENCE widened_id_seq;
+       ALTER TABLE widened ALTER id ADD GENERATED ALWAYS AS IDENTITY (START 2)`,
+      `INSERT INTO parts VALUES (2, 'ours')`,
+    ],
+    check: async () => {
+      assert.equal(
+        await branches.run(
+          'main',
+          'SELECT a FROM part ORDER BY id; INSERT INTO widened DEFAULT VALUES; SELECT count(*) FROM widened',
+        ),
+        'a\nours\n2',
+      );
+    },
+  },
+  {
+    name: 'a merge changes the owner and statistics target of a table with a serial column',
+    sides: [
+      'CREATE TABLE given (id serial PRIMARY KEY); CREATE ROLE taker; GRANT taker TO current_user; ' +
+        'GRANT ALL ON SCHEMA public TO taker',
+      'ALTER TABLE given ALTER id SET STATISTICS 500, OWNER TO taker',
+    ],
+    check: async () => {
+      const sees =
+        'SELECT relowner::regrole, attstattarget FROM pg_class c JOIN pg_attribute ON attrelid = c.oid ' +
+        `WHERE relname = 'given' AND attnum = 1`;
+      assert.equal(await branches.run('main', sees), 'taker|500');
+    },
+  },
+  {
+    name: 'a merge applies collation changes, and a new table grant leaves column grants intact',
+    sides: [
+      `CREATE TABLE words (a text, b varchar(5) COLLATE "POSIX"); INSERT INTO words VALUES ('a', 'b'); ` +
+        'GRANT UPDATE (a) ON words TO PUBLIC',
+      'ALTER TABLE words ALTER a TYPE text COLLATE "C", ALTER b TYPE text COLLATE "POSIX"; ' +
+        'GRANT SELECT ON words TO PUBLIC',
+    ],
+    check: async () => {
+      const shown =
+        `SELECT collation for (a), collation for (b), has_column_privilege('public', 'words', 'a', ` +
+        `'UPDATE') FROM words`;
+      assert.equal(await branches.run('main', shown), '"C"|"POSIX"|t');
+    },
+  },
+  {
+    name: 'enum labels, tables and type changes that both sides made merge without conflict',
+    sides: [
+      `CREATE TYPE mood AS ENUM ('a', 'z'); CREATE TABLE alike (id int PRIMARY KEY, n int); INSERT INTO alike ` +
+        'SELECT i, i FROM generate_series(1, 3) i',
+      `${BOTH}; ALTER TYPE mood ADD VALUE 'b' BEFORE 'z'; ALTER TYPE mood ADD VALUE 'theirs';
+      ALTER TYPE size ADD VALUE 'm';
+     UPDATE alike SET n = 10 WHERE id = 1; INSERT INTO twice VALUES (1)`,
+      `${BOTH}; ALTER TYPE mood ADD VALUE 'ours'; UPDATE alike SET n = 20 WHERE id = 2; ` +
+        'ALTER TABLE twice ADD n int NOT NULL DEFAULT 4; ALTER TABLE twice ALTER n DROP DEFAULT',
+    ],
+    check: async () => {
+      const shown = 'SELECT enum_range(NULL::mood), enum_range(NULL::size), (SELECT sum(n) FROM alike), n FROM twice';
+      assert.equal(await branches.run('main', shown), '{a,b,z,ours,theirs}|{s,m}|33|4');
+    },
+  },
+  {
+    name: 'a merge applies swapped unique values in a table that a foreign key references',
+    sides: [
+      `CREATE TABLE seats (id int PRIMARY KEY, place int UNIQUE); CREATE TABLE sitting (seat int REFERENCES seats);
+       INSERT INTO seats VALUES (1, 1), (2, 2); INSERT INTO sitting VALUES (1)`,
+      'UPDATE seats SET place = -place; UPDATE seats SET place = 3 + place',
+    ],
+    check: async () => assert.equal(await branches.run('main', 'SELECT * FROM seats ORDER BY id'), '1|2\n2|1'),
+  },
+];
+
+describe('schema changes merge with the privileges and settings of a branch', () => {
+  before(() => mergeTogether('together', MERGED));
+
+  for (const { name, check } of MERGED) test(name, check);
+});
+
+interface UndoneCase extends Case {
+  readonly merged: readonly [query: string, rows: string];
+  /** What the target runs between the merge and its undo. */
+  readonly later?: string;
+  readonly undone: readonly [query: string, rows: string];
+}
+
+const UNDONE: readonly UndoneCase[] = [
+  {
+    name: "a recreated column gets its new values, and an undo restores a dropped column's values",
+    sides: [
+      `CREATE TABLE again (id int PRIMARY KEY, a text); INSERT INTO again VALUES (1, 'old'); ` +
+        'CREATE TABLE less AS TABLE again; ALTER TABLE less ADD PRIMARY KEY (id)',
+      `ALTER TABLE again DROP a, ADD a text DEFAULT 'new'; ALTER TABLE less DROP a`,
+    ],
+    merged: ['TABLE again; TABLE less', '1|new\n1'],
+    undone: ['TABLE again; TABLE less', '1|old\n1|old'],
+  },
+  {
+    name: 'a merge handles replaced and swapped column names, and a table replaced by its copy',
+    sides: [
+      `CREATE TABLE sums (id int PRIMARY KEY, total int, total_new bigint, l text, r text);
+      INSERT INTO sums VALUES (1, 1, 1, 'l', 'r');
+     CREATE TABLE copied (id int PRIMARY KEY, n int); INSERT INTO copied VALUES (1, 1), (2, 2)`,
+      `ALTER TABLE sums DROP total; ALTER TABLE sums RENAME total_new TO total;
+     ALTER TABLE sums RENAME l TO x; ALTER TABLE sums RENAME r TO l; ALTER TABLE sums RENAME x TO r;
+     CREATE TABLE copy (LIKE copied INCLUDING ALL); INSERT INTO copy SELECT * FROM copied WHERE id = 2;
+       DROP TABLE copied; ALTER TABLE copy RENAME TO copied`,
+      `UPDATE sums SET total_new = 7, l = 'left'; INSERT INTO copied VALUES (3, 3)`,
+    ],
+    merged: ['SELECT total, l, r FROM sums; SELECT id FROM copied ORDER BY id', '7|r|left\n2\n3'],
+    undone: ['SELECT total, total_new, l FROM sums', '1|7|left'],
+  },
+  {
+    name: 'rows inserted or deleted after a merge do not prevent undoing its column changes',
+    sides: [
+      'CREATE TABLE defaults (id int PRIMARY KEY, n int NOT NULL DEFAULT 5, at timestamptz NOT NULL DEFAULT now()); ' +
+        `INSERT INTO defaults VALUES (1, 1, '2020-01-01'), (2, 2, now())`,
+      'ALTER TABLE defaults DROP n, DROP at, ADD added int DEFAULT 3',
+    ],
+    merged: ['SELECT id, added FROM defaults ORDER BY id', '1|3\n2|3'],
+    later: 'INSERT INTO defaults VALUES (3); DELETE FROM defaults WHERE id = 2',
+    undone: [`SELECT id, n, at < '2021-01-01' FROM defaults ORDER BY id`, '1|1|t\n3|5|f'],
+  },
+];
+
+describe('changes to columns merge, and can be undone', () => {
+  const rowsAfterMerge: string[] = [];
+  before(async () => {
+    await mergeTogether('undone', UNDONE);
+    for (const { merged } of UNDONE) rowsAfterMerge.push(await branches.run('main', merged[0]));
+    await branches.run('main', UNDONE.map(({ later = '' }) => later).join('; '));
+    assert.deepEqual((await branches.merge('undone', { undo: true })).conflicts, []);
+  });
+
+  for (const [at, { name, merged, undone }] of UNDONE.entries()) {
+    test(name, async () => {
+      assert.equal(rowsAfterMerge[at], merged[1]);
+      assert.equal(await branches.run('main', undone[0]), undone[1]);
+    });
+  }
 });
 
 test('the sum rule does not count a cherry-picked increment again after a time zone change', async () => {
@@ -167,69 +344,6 @@ test('a merge rule that matches no column is rejected, and names can be quoted a
   assert.equal(await branches.run('main', 'SELECT "likeCount" FROM likes'), '16');
 });
 
-test('a merge applies OWNED BY when either the sequence or its table is new', async () => {
-  await sides(
-    'owned',
-    'CREATE TABLE tickets (id int PRIMARY KEY); CREATE SEQUENCE loose',
-    `CREATE SEQUENCE numbers OWNED BY tickets.id; ALTER TABLE tickets ALTER id SET DEFAULT nextval('numbers');
-      INSERT INTO tickets DEFAULT VALUES;
-     CREATE TABLE fresh (id int); ALTER SEQUENCE loose OWNED BY fresh.id`,
-  );
-  assert.deepEqual((await branches.merge('owned')).conflicts, []);
-  const sees =
-    `SELECT pg_get_serial_sequence('tickets', 'id'), pg_get_serial_sequence('fresh', 'id'), ` +
-    `nextval('numbers') > 1`;
-  assert.equal(await branches.run('main', sees), 'public.numbers|public.loose|t');
-});
-
-test("a recreated column gets its new values, and an undo restores a dropped column's values", async () => {
-  await sides(
-    'columns',
-    `CREATE TABLE again (id int PRIMARY KEY, a text); INSERT INTO again VALUES (1, 'old'); ` +
-      'CREATE TABLE less AS TABLE again; ALTER TABLE less ADD PRIMARY KEY (id)',
-    `ALTER TABLE again DROP a, ADD a text DEFAULT 'new'; ALTER TABLE less DROP a`,
-  );
-  await branches.merge('columns');
-  assert.equal(await branches.run('main', 'TABLE again; TABLE less'), '1|new\n1');
-  await branches.merge('columns', { undo: true });
-  assert.equal(await branches.run('main', 'TABLE again; TABLE less'), '1|old\n1|old');
-});
-
-test('a merge applies DETACH PARTITION and a change from serial to identity without data loss', async () => {
-  await sides(
-    'detached',
-    `CREATE TABLE parts (id int PRIMARY KEY, a text) PARTITION BY LIST (id); CREATE TABLE part
-      PARTITION OF parts DEFAULT; INSERT INTO parts VALUES (1, 'a');
-     CREATE TABLE widened (id serial PRIMARY KEY); INSERT INTO widened DEFAULT VALUES`,
-    `ALTER TABLE parts DETACH PARTITION part; ALTER TABLE parts RENAME a TO b;
-     ALTER TABLE widened ALTER id DROP DEFAULT, ALTER id TYPE bigint; DROP SEQUENCE widened_id_seq;
-       ALTER TABLE widened ALTER id ADD GENERATED ALWAYS AS IDENTITY (START 2)`,
-    `INSERT INTO parts VALUES (2, 'ours')`,
-  );
-  assert.deepEqual((await branches.merge('detached')).conflicts, []);
-  assert.equal(
-    await branches.run(
-      'main',
-      'SELECT a FROM part ORDER BY id; INSERT INTO widened DEFAULT VALUES; SELECT count(*) FROM widened',
-    ),
-    'a\nours\n2',
-  );
-});
-
-test('a merge changes the owner and statistics target of a table with a serial column', async () => {
-  await sides(
-    'given',
-    'CREATE TABLE given (id serial PRIMARY KEY); CREATE ROLE taker; GRANT taker TO current_user; ' +
-      'GRANT ALL ON SCHEMA public TO taker',
-    'ALTER TABLE given ALTER id SET STATISTICS 500, OWNER TO taker',
-  );
-  assert.deepEqual((await branches.merge('given')).conflicts, []);
-  const sees =
-    'SELECT relowner::regrole, attstattarget FROM pg_class c JOIN pg_attribute ON attrelid = c.oid ' +
-    `WHERE relname = 'given' AND attnum = 1`;
-  assert.equal(await branches.run('main', sees), 'taker|500');
-});
-
 test('a merge request with an unknown or misplaced field is rejected', async () => {
   await sides('asked', 'CREATE TABLE asked (a int)', 'INSERT INTO asked VALUES (1)');
   assert.match(await refusal('asked', { dry_run: true } as object), /^400 .*dry_run/);
@@ -253,42 +367,6 @@ test("undoing a merge that dropped a composite type's attribute reports a confli
   );
 });
 
-test('a merge handles replaced and swapped column names, and a table replaced by its copy', async () => {
-  await sides(
-    'contract',
-    `CREATE TABLE sums (id int PRIMARY KEY, total int, total_new bigint, l text, r text);
-      INSERT INTO sums VALUES (1, 1, 1, 'l', 'r');
-     CREATE TABLE copied (id int PRIMARY KEY, n int); INSERT INTO copied VALUES (1, 1), (2, 2)`,
-    `ALTER TABLE sums DROP total; ALTER TABLE sums RENAME total_new TO total;
-     ALTER TABLE sums RENAME l TO x; ALTER TABLE sums RENAME r TO l; ALTER TABLE sums RENAME x TO r;
-     CREATE TABLE copy (LIKE copied INCLUDING ALL); INSERT INTO copy SELECT * FROM copied WHERE id = 2;
-       DROP TABLE copied; ALTER TABLE copy RENAME TO copied`,
-    `UPDATE sums SET total_new = 7, l = 'left'; INSERT INTO copied VALUES (3, 3)`,
-  );
-  assert.deepEqual((await branches.merge('contract')).conflicts, []);
-  assert.equal(
-    await branches.run('main', 'SELECT total, l, r FROM sums; SELECT id FROM copied ORDER BY id'),
-    '7|r|left\n2\n3',
-  );
-  assert.deepEqual((await branches.merge('contract', { undo: true })).conflicts, []);
-  assert.equal(await branches.run('main', 'SELECT total, total_new, l FROM sums'), '1|7|left');
-});
-
-test('a merge applies collation changes, and a new table grant leaves column grants intact', async () => {
-  await sides(
-    'collated',
-    `CREATE TABLE words (a text, b varchar(5) COLLATE "POSIX"); INSERT INTO words VALUES ('a', 'b'); ` +
-      'GRANT UPDATE (a) ON words TO PUBLIC',
-    'ALTER TABLE words ALTER a TYPE text COLLATE "C", ALTER b TYPE text COLLATE "POSIX"; ' +
-      'GRANT SELECT ON words TO PUBLIC',
-  );
-  assert.deepEqual((await branches.merge('collated')).conflicts, []);
-  const shown =
-    `SELECT collation for (a), collation for (b), has_column_privilege('public', 'words', 'a', ` +
-    `'UPDATE') FROM words`;
-  assert.equal(await branches.run('main', shown), '"C"|"POSIX"|t');
-});
-
 test('replacing a column with a converted copy is a merge conflict; DROP EXPRESSION is not', async () => {
   await sides(
     'converted',
@@ -306,25 +384,6 @@ test('replacing a column with a converted copy is a merge conflict; DROP EXPRESS
   assert.equal(await branches.run('main', 'SELECT price, twice FROM prices WHERE id = 2'), '40|4');
 });
 
-test('enum labels, tables and type changes that both sides made merge without conflict', async () => {
-  const both =
-    'ALTER TABLE alike ALTER n TYPE bigint; CREATE TABLE twice (id int PRIMARY KEY); ' +
-    `CREATE TYPE size AS ENUM ('s')`;
-  await sides(
-    'alike',
-    `CREATE TYPE mood AS ENUM ('a', 'z'); CREATE TABLE alike (id int PRIMARY KEY, n int); INSERT INTO alike ` +
-      'SELECT i, i FROM generate_series(1, 3) i',
-    `${both}; ALTER TYPE mood ADD VALUE 'b' BEFORE 'z'; ALTER TYPE mood ADD VALUE 'theirs';
-      ALTER TYPE size ADD VALUE 'm';
-     UPDATE alike SET n = 10 WHERE id = 1; INSERT INTO twice VALUES (1)`,
-    `${both}; ALTER TYPE mood ADD VALUE 'ours'; UPDATE alike SET n = 20 WHERE id = 2; ` +
-      'ALTER TABLE twice ADD n int NOT NULL DEFAULT 4; ALTER TABLE twice ALTER n DROP DEFAULT',
-  );
-  assert.deepEqual((await branches.merge('alike')).conflicts, []);
-  const shown = 'SELECT enum_range(NULL::mood), enum_range(NULL::size), (SELECT sum(n) FROM alike), n FROM twice';
-  assert.equal(await branches.run('main', shown), '{a,b,z,ours,theirs}|{s,m}|33|4');
-});
-
 test('a merge conflicts if both sides add a column, and one renames it over an old column', async () => {
   const expand = 'ALTER TABLE expanded ADD wide text; UPDATE expanded SET wide = upper(word)';
   await sides(
@@ -337,19 +396,6 @@ test('a merge conflicts if both sides add a column, and one renames it over an o
     (await branches.merge('expanded')).conflicts[0]!.message!,
     /replaced this column in the source branch, and the target branch added wide/,
   );
-});
-
-test('rows inserted or deleted after a merge do not prevent undoing its column changes', async () => {
-  await sides(
-    'defaults',
-    'CREATE TABLE defaults (id int PRIMARY KEY, n int NOT NULL DEFAULT 5, at timestamptz NOT NULL DEFAULT now()); ' +
-      `INSERT INTO defaults VALUES (1, 1, '2020-01-01'), (2, 2, now())`,
-    'ALTER TABLE defaults DROP n, DROP at, ADD added int DEFAULT 3',
-  );
-  await branches.merge('defaults');
-  await branches.run('main', 'INSERT INTO defaults VALUES (3); DELETE FROM defaults WHERE id = 2');
-  assert.deepEqual((await branches.merge('defaults', { undo: true })).conflicts, []);
-  assert.equal(await branches.run('main', `SELECT id, n, at < '2021-01-01' FROM defaults ORDER BY id`), '1|1|t\n3|5|f');
 });
 
 test('a merge preview lists the rows to write and the conflicts that are already resolved', async () => {

@@ -1,11 +1,14 @@
 /** Tests merges that wait for another merge, or for a long statement. */
 import assert from 'node:assert/strict';
-import { test } from 'node:test';
+import { after, test } from 'node:test';
 import { findCommits, walEnd } from '../../../src/merge/commit-point.ts';
 import { slow } from '../../extent.ts';
-import { startThreeDatabases, until } from './three-databases.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { MergedBranches } from './merged-branches.ts';
 
-const { platform, branches } = await startThreeDatabases();
+const platform = await TestPlatform.start();
+after(() => platform.destroy());
+const branches = await MergedBranches.of(platform);
 
 test('concurrent merges in both directions apply each row once', async () => {
   await branches.run('main', 'CREATE TABLE lines (line text)');
@@ -42,7 +45,7 @@ test('a queued merge continues if its target is restored, but fails if its sourc
   await branches.run('source', 'INSERT INTO gated VALUES (2)');
 
   const slow = branches.merge('source', { into: 'slow' });
-  await until(isWaiting);
+  await waitUntil(isWaiting, 'the merge waits', 120_000);
   const waiting = branches.merge('source');
   await platform.cli(['branches', 'restore', 'main', `main@${lsn}`]);
   for (const name of ['main', 'slow']) await open(name);
@@ -55,7 +58,7 @@ test('a queued merge continues if its target is restored, but fails if its sourc
     branches.merge('source', { into: 'slow' }),
     /branch source was restored during the merge/,
   );
-  await until(isWaiting);
+  await waitUntil(isWaiting, 'the merge waits', 120_000);
   await platform.cli(['branches', 'restore', 'source', `main@${lsn}`]);
   await open('slow');
   await refused;

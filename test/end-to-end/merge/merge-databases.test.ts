@@ -2,15 +2,17 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Client } from 'pg';
-import { count, DATABASES, startThreeDatabases, until } from './three-databases.ts';
+import { count, DATABASES, startTwoDatabases, until } from './two-databases.ts';
 
-const { platform, branches } = await startThreeDatabases();
+const { platform, branches } = await startTwoDatabases();
 
 const namesIn = (database: string) =>
   branches.run('main', "SELECT string_agg(name, ' ' ORDER BY id) FROM items", database);
 const names = async () => [await namesIn('stratadb'), await namesIn('billing')];
 
 test('a merge and its undo apply to all databases together', async () => {
+  await platform.psql('CREATE DATABASE old');
+  await branches.run('main', 'CREATE TABLE items AS SELECT 1 AS id', 'old');
   await branches.create('dev');
   await branches.run('dev', "UPDATE items SET name = 'eins' WHERE id = 1; REFRESH MATERIALIZED VIEW seen");
   await branches.run('dev', "INSERT INTO items VALUES (3, 'drei'); ALTER TABLE items ADD price int", 'billing');
@@ -37,6 +39,7 @@ test('a merge and its undo apply to all databases together', async () => {
   await branches.merge('dev');
   assert.equal(await branches.run('main', 'SELECT id FROM made', 'fresh'), '1');
   assert.deepEqual(await names(), ['eins two', 'one two drei']);
+  for (const name of ['old', 'fresh']) await platform.psql(`DROP DATABASE ${name} WITH (FORCE)`);
 });
 
 test('a conflict in one database blocks all databases, and each is resolved separately', async () => {

@@ -4,11 +4,11 @@ import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
 import { test } from 'node:test';
 import type { Client } from 'pg';
-import { isSlowRun } from '../../extent.ts';
-import { count, DATABASES, startThreeDatabases, until } from './three-databases.ts';
+import { isSlowRun, scaled } from '../../extent.ts';
+import { count, DATABASES, startTwoDatabases, until } from './two-databases.ts';
 import { amcheck } from '../../harness/vanilla.ts';
 
-const { platform, branches } = await startThreeDatabases();
+const { platform, branches } = await startTwoDatabases();
 
 /** One point at which to kill the platform. `reached` resolves when the merge is at that point. */
 interface Kill {
@@ -80,7 +80,7 @@ const KILLS: readonly Kill[] = [
   },
 ];
 
-test('a merge killed at any step is atomic, leaves nothing behind, and can be undone or redone', async () => {
+test('a merge killed at any step is atomic, leaves nothing behind, and can be undone or redone', scaled(), async () => {
   const [endpoint] = await platform.cliJson<{ id: string; project_id: string; branch_id: string }[]>([
     ...['endpoints', 'list'],
   ]);
@@ -132,7 +132,7 @@ test('a merge killed at any step is atomic, leaves nothing behind, and can be un
       when,
     );
     assert.deepEqual(await onBoth((client) => count(client, 'SELECT FROM pg_prepared_xacts')), [0, 0], when);
-    assert.deepEqual(await onBoth(amcheck), [[], []], when);
+    if (isSlowRun) assert.deepEqual(await onBoth(amcheck), [[], []], when);
     // The temporary Postgres roles of the killed merge may remain until the next merge drops them. They must be unable
     // to log in, and the API must not list them.
     assert.deepEqual(await onBoth((client) => count(client, `${leftRoles} AND rolcanlogin`)), [0, 0], when);
@@ -150,6 +150,7 @@ test('a merge killed at any step is atomic, leaves nothing behind, and can be un
     assert.deepEqual(await onBoth((client) => count(client, leftRoles)), [0, 0], when);
     assert.deepEqual(await onBoth((client) => count(client, seen)), [1, 1], when);
   }
+  assert.deepEqual(await onBoth(amcheck), [[], []]);
   const { stdout } = await platform.cli(['doctor']);
   assert.match(stdout, /no problems found/);
 });

@@ -1,6 +1,6 @@
 /**
- * Tests that a merge request reveals no data of its restricted target branch to the requester. Also tests the `strata
- * merge-requests` commands.
+ * Tests that a merge request and its script reveal no data of the restricted target branch to the requester. Also tests
+ * the `strata merge-requests` commands.
  */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
@@ -10,8 +10,10 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { Requests } from './requests.ts';
+import { ScriptRequest } from './scripts.ts';
 
 const MARKER = 'marker7f3a';
+const SCRIPT_MARKER = 'marker91c4';
 
 let requests: Requests;
 before(async () => {
@@ -124,4 +126,46 @@ test('the CLI requests, reviews, approves and rejects the merge of a schema-only
   await cli('reject', '2', '--reason', 'It raises errors');
   assert.match(await cli('show', '2'), /^status +rejected by .*: It raises errors$/m);
   assert.equal((await cli('withdraw', '3')).trim(), 'withdrew merge request 3');
+});
+
+test("a script's restrictions hold in the review and in the approval, and only maintainers see errors", async () => {
+  const { platform, project } = requests;
+  await platform.psql(`CREATE TABLE tasks (sql text); INSERT INTO tasks VALUES ('SELECT')`);
+  const setTask = (sql: string) => platform.psql(`UPDATE tasks SET sql = $task$${sql}$task$`);
+  // A row decides what this script does, so the approval can do something else than the review.
+  const request = await ScriptRequest.create(requests, 'dev', 'DO $$ BEGIN EXECUTE (SELECT sql FROM tasks); END $$');
+  let connectionCount = 0;
+  await using server = createServer((socket) => void (connectionCount++, socket.destroy())).listen(0, '127.0.0.1');
+  await once(server, 'listening');
+  const connect = `SELECT dblink_connect('host=127.0.0.1 port=${(server.address() as AddressInfo).port} password=x')`;
+  const raise = `DO $x$ BEGIN RAISE WARNING '${SCRIPT_MARKER}'; RAISE '${SCRIPT_MARKER}'; END $x$`;
+  const review = await request.review();
+  for (const [sql, error] of [
+    [`RESET ALL; ${connect}`, /could not establish connection/],
+    ['SET max_parallel_workers = 2', /cannot be changed/],
+    [`ALTER ROLE CURRENT_USER PASSWORD 'known'`, /cannot run ALTER ROLE/],
+    ['GRANT SELECT ON tasks TO PUBLIC', /differ from those of the rehearsal/],
+    [raise, new RegExp(SCRIPT_MARKER)],
+  ] as const) {
+    await setTask(sql);
+    assert.match(await request.approve(review), /^statement 1 \(line 1\) failed; nothing was applied/);
+    assert.match(JSON.stringify((await platform.api('GET', request.path)).body), error);
+  }
+  assert.equal(await platform.psql(`SELECT relacl IS NULL FROM pg_class WHERE relname = 'tasks'`), 't');
+  assert.match((await requests.review(request.path)).rehearsal!.problems.join(), new RegExp(SCRIPT_MARKER));
+
+  const get = async (path: string) => (await requests.send('GET', path)).text;
+  const { logs = [] } = JSON.parse(await get('/logs')) as { logs?: string[] };
+  for (const path of [request.path, `${project}/merge_requests`, ...logs.map((log) => `/logs/${log}?lines=5000`)]) {
+    assert.doesNotMatch(await get(path), new RegExp(SCRIPT_MARKER), path);
+  }
+  for (const path of [`${project}/operations`, '/audit_log?limit=1000']) {
+    assert.doesNotMatch(JSON.stringify((await platform.api('GET', path)).body), new RegExp(SCRIPT_MARKER), path);
+  }
+  assert.equal((await requests.send('POST', `${request.path}/review`, {})).status, 403);
+
+  assert.match(await request.problemsOf(connect), /could not establish connection/);
+  assert.equal(connectionCount, 0);
+  await assert.rejects(platform.psql(connect));
+  assert.notEqual(connectionCount, 0, 'other sessions can still connect');
 });

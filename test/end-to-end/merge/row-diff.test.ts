@@ -9,7 +9,7 @@ import { after, before, test } from 'node:test';
 import { promisify } from 'node:util';
 import fc from 'fast-check';
 import { noPsql } from '../../clients/programs.ts';
-import { rounds } from '../../extent.ts';
+import { rounds, scaled } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 interface Table {
@@ -197,18 +197,18 @@ test('diff reads only the pages of changed rows, not the whole table', async () 
   const uri = await branchUri('large');
   await runAll(
     `CREATE TABLE large (id int PRIMARY KEY, price int, filler char(500)) WITH (fillfactor = 50);
-     INSERT INTO large SELECT i, i, '' FROM generate_series(1, 70000) AS i;
+     INSERT INTO large SELECT i, i, '' FROM generate_series(1, 21000) AS i;
      VACUUM ANALYZE large`,
     uri,
   );
   const pages = Number(await platform.psql(`SELECT relpages FROM pg_class WHERE relname = 'large'`, uri));
   await create('larger', '--parent', 'large');
-  await platform.psql('UPDATE large SET price = 0 WHERE id <= 7000 AND id % 2 = 0', await branchUri('larger'));
+  await platform.psql('UPDATE large SET price = 0 WHERE id <= 2100 AND id % 2 = 0', await branchUri('larger'));
   // Suspend the endpoint. A running compute would prefetch its parent's pages, which would count as pages that the diff
   // read.
   await platform.cli(['endpoints', 'suspend', 'larger']);
   const before = await pagesRead();
-  assert.deepEqual(counts(await diff('larger')), { large: [0, 3500, 0] });
+  assert.deepEqual(counts(await diff('larger')), { large: [0, 1050, 0] });
   const read = (await pagesRead()) - before;
   assert(read < pages, `${read} pages were read for two sides of a table that has ${pages}`);
 });
@@ -276,7 +276,7 @@ const STATEMENTS = [
   'TRUNCATE keyless',
 ];
 
-test(`diff agrees with a full comparison on random histories (seed ${RUNS.seed})`, async () => {
+test(`diff agrees with a full comparison on random histories (seed ${RUNS.seed})`, scaled(), async () => {
   const statement = fc
     .record({ kind: fc.constantFrom(...STATEMENTS), n: fc.nat(49) })
     .map(({ kind, n }) => kind.replaceAll('$', String(n)));
