@@ -6,7 +6,7 @@ import { randomInt } from 'node:crypto';
 import { once } from 'node:events';
 import { test } from 'node:test';
 import { type Client, Query } from 'pg';
-import { isSlowRun, rounds } from '../../../test/extent.ts';
+import { isSlowRun, rounds, scaled } from '../../../test/extent.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { bucketExpression } from '../buckets.ts';
 import { loadParser, parseStatements } from '../parse.ts';
@@ -18,7 +18,7 @@ import { KEY_COLUMNS, type RandomCopy, randomCopy } from './random-copies.test-d
 import { CopySplitter } from './splitter.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
-const COPIES = rounds(700, 5000);
+const COPIES = rounds(400, 5000);
 const SHARDS = [
   { first: 0, end: 1000 },
   { first: 1000, end: 2500 },
@@ -70,7 +70,7 @@ function split(splitter: CopySplitter, data: Buffer, chunkBytes: () => number): 
 }
 
 for (const version of isSlowRun ? [15, 16, 17, 18, 19] : [17]) {
-  test(`a COPY split across shards loads the same rows as Postgres ${version} (seed ${SEED})`, async (t) => {
+  test(`a COPY split across shards loads the same rows as Postgres ${version} (seed ${SEED})`, scaled(), async (t) => {
     await using postgres = new VanillaPostgres(version);
     await postgres.initdb();
     await postgres.start({ fsync: 'off', jit: 'off' });

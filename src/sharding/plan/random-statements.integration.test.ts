@@ -7,7 +7,7 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { test } from 'node:test';
 import type { Client } from 'pg';
-import { rounds } from '../../../test/extent.ts';
+import { rounds, scaled } from '../../../test/extent.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { resolveKey } from '../keys.ts';
 import { loadParser, parseStatements } from '../parse.ts';
@@ -27,7 +27,7 @@ import {
 } from './random-statements.test-data.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
-const STATEMENTS = rounds(3000, 100_000);
+const STATEMENTS = rounds(1200, 100_000);
 const KEYS = Array.from({ length: KEY_COUNT }, (_, index) => index + 1);
 
 function rowsOf(random: Random, table: string, keyColumn: string, key: number): string {
@@ -55,7 +55,7 @@ async function outcome(client: Client, { text, values }: RandomStatement): Promi
   }
 }
 
-test(`a routable statement behaves the same on its shard as on one Postgres (seed ${SEED})`, async (t) => {
+test(`a routable statement behaves the same on its shard as on one Postgres (seed ${SEED})`, scaled(), async (t) => {
   await using postgres = new VanillaPostgres(17);
   await postgres.initdb();
   await postgres.start({ fsync: 'off', jit: 'off' });

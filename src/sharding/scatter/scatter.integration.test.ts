@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { test } from 'node:test';
 import { type Client, DatabaseError, Query } from 'pg';
-import { rounds } from '../../../test/extent.ts';
+import { rounds, scaled } from '../../../test/extent.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import type { BucketRange } from '../../api/shards/layout.ts';
 import { arrayText } from '../../postgres/sql-text.ts';
@@ -126,7 +126,7 @@ function errorCode(error: unknown): string {
   throw error;
 }
 
-test(`a scatter read returns the same result as a single Postgres (seed ${SEED})`, async (t) => {
+test(`a scatter read returns the same result as a single Postgres (seed ${SEED})`, scaled(), async (t) => {
   await using postgres = new VanillaPostgres(17);
   await postgres.initdb();
   await postgres.start({ fsync: 'off', jit: 'off' });

@@ -1,18 +1,48 @@
-/** Tests clients of a two-shard branch that cancel, disconnect, wait behind DDL, or connect over HTTP and WebSocket. */
+/**
+ * Tests clients of a two-shard branch that cancel, disconnect, wait behind DDL, connect over HTTP and WebSocket, or use
+ * binary values.
+ */
 import assert from 'node:assert/strict';
 import { once } from 'node:events';
 import { connect } from 'node:net';
-import { after, before, test } from 'node:test';
+import { after, before, describe, test } from 'node:test';
 import * as neon from '@neondatabase/serverless';
 import type { Client } from 'pg';
-import { decodeErrorResponse, encodeCancelRequest } from '../../../src/postgres/wire.ts';
+import {
+  decodeErrorResponse,
+  encodeCancelRequest,
+  encodeMessage,
+  type WireMessage,
+} from '../../../src/postgres/wire.ts';
 import { RawSession } from '../../clients/raw-session.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
-import { COPY_DONE, copyData, extended, FLUSH, query } from '../pool/client-messages.ts';
+import { COPY_DONE, copyData, extended, FLUSH, parse, query, SYNC } from '../pool/client-messages.ts';
+import { bindPortal, execute, integer } from './messages.ts';
 
 const KEYS = Array.from({ length: 8 }, (_, index) => index + 1);
 const BUSY =
   "FROM pg_stat_activity WHERE datname = current_database() AND usename <> 'strata_admin' AND state <> 'idle'";
+
+const TYPES = `
+  CREATE TYPE tone AS ENUM ('calm', 'loud');
+  CREATE TYPE label AS (word text, tone tone, tones tone[]);
+  CREATE DOMAIN labels AS label[];
+  CREATE TYPE label_range AS RANGE (subtype = label);
+  CREATE DOMAIN span AS label_range;
+  CREATE DOMAIN raw AS bytea;
+  ALTER TYPE early ADD ATTRIBUTE tone tone;
+  CREATE TYPE nested AS (labels labels, spans span[], ranges label_multirange, early early, raw raw);
+  CREATE TABLE samples (tone tone, tones tone[], label label, labels labels, span span, nested nested);
+  CALL strata_shards.declare('reference', 'samples');
+  ALTER TABLE samples ADD id int PRIMARY KEY, ADD twice int GENERATED ALWAYS AS (id * 2) STORED;
+  CREATE TABLE notes (k int NOT NULL, nested nested, tones tone[])`;
+const SAMPLES = `
+  INSERT INTO samples VALUES (NULL, NULL, NULL, NULL, NULL, NULL, 1), ('calm', '{}', '(,,)', '{}', 'empty', '(,,,,)', 2);
+  INSERT INTO samples
+  SELECT 'loud', '{{calm,NULL},{loud,calm}}', b, ARRAY[a, NULL, b], label_range(a, NULL),
+    (ARRAY[[a], [b]], ARRAY[label_range(a, b)::span], label_multirange(label_range(NULL, a), label_range(b, NULL)),
+      (1, 'calm')::early, '\\x00000001')::nested, 3
+  FROM (SELECT '(a,calm,{loud})'::label AS a, '(b,loud,{})'::label AS b) AS bounds`;
 
 let platform: TestPlatform;
 let url: string;
@@ -21,6 +51,7 @@ let client: Client;
 let admins: Client[];
 /** A shard key that the second shard owns. */
 let key: number;
+let homeKey: number;
 
 const rows = async (text: string, session = client): Promise<unknown[][]> =>
   (await session.query({ text, rowMode: 'array' })).rows;
@@ -46,6 +77,8 @@ async function cancel(session: RawSession): Promise<string> {
 before(async () => {
   platform = await TestPlatform.start();
   await platform.psql(`
+    CREATE TYPE early AS (n int);
+    CREATE TABLE teams (k int PRIMARY KEY); INSERT INTO teams SELECT generate_series(1, 9);
     CREATE TABLE items (k bigint PRIMARY KEY, x int);
     CREATE TABLE kinds (id bigint PRIMARY KEY);
     CREATE VIEW things AS SELECT id FROM kinds;
@@ -57,6 +90,7 @@ before(async () => {
   for (const each of KEYS) {
     await rows(`SELECT FROM items WHERE k = ${each}`);
     if ((await rows('SHOW strata.route'))[0]![1] === 's2') key = each;
+    else homeKey = each;
   }
   const { shards } = await platform.cliJson<{ shards: { endpoint_id: string }[] }>(['shards', 'list']);
   admins = await Promise.all(shards.map((shard) => platform.connectAdmin(shard.endpoint_id)));
@@ -191,6 +225,129 @@ test('SQL over HTTP and over a WebSocket is routed to the right shard', async ()
   await assert.rejects(sql.transaction(KEYS.map((each) => sql`DELETE FROM items WHERE k = ${each}`)), /ST-S016/);
   await socket.end();
   assert.deepEqual(await rows('SELECT sum(x) FROM items'), [[`${2 * KEYS.length}`]]);
+});
+
+// The home shard gives the expected bytes, because its OIDs are those that clients read from the catalogs.
+describe('binary values with the OIDs of types that were created after a split', () => {
+  let raw: RawSession;
+
+  /** Selects `columns` of the samples on the shard of the key `tenant`. */
+  const samples = (tenant: number, columns = 's.*'): string =>
+    `SELECT ${columns} FROM samples s, teams WHERE k = ${tenant} ORDER BY id`;
+  const binary = (sql: string, ...values: Buffer[]): Buffer[] => [
+    parse('', sql),
+    bindPortal('', '', values, 1),
+    execute(''),
+    SYNC,
+  ];
+
+  async function exchange(messages: readonly Buffer[]): Promise<WireMessage[]> {
+    raw.send(Buffer.concat(messages));
+    const responses: WireMessage[] = [];
+    for (let left = messages.filter((message) => message === SYNC || message[0] === 0x51).length; left > 0;) {
+      const message = (await raw.next())!;
+      if (message.type === 'Z') left--;
+      responses.push(message);
+    }
+    return responses;
+  }
+
+  /** Returns the payloads of the rows and of the COPY data. */
+  async function payloads(...messages: Buffer[]): Promise<Buffer[]> {
+    const responses = await exchange(messages);
+    const error = responses.find(({ type }) => type === 'E');
+    assert.equal(error && decodeErrorResponse(error.payload).message, undefined);
+    return responses.filter(({ type }) => type === 'D' || type === 'd').map(({ payload }) => payload);
+  }
+
+  function onBothShards(name: string, messages: (tenant: number) => Buffer[]): void {
+    test(name, async () => {
+      const expected = await payloads(...messages(homeKey));
+      assert.notEqual(expected.length, 0);
+      assert.deepEqual(await payloads(...messages(key)), expected);
+    });
+  }
+
+  before(async () => {
+    raw = await RawSession.connectTo(url);
+    // Creating a large object uses an OID only on the home shard. The OIDs of the types then differ slightly between
+    // the shards, so that their ranges overlap.
+    await payloads(query('SELECT lo_create(0)'), query(TYPES), query(SAMPLES));
+  });
+  after(() => raw.close());
+
+  test('types created after a split have different OIDs on the second shard', async () => {
+    const oidOn = (tenant: number): Promise<Buffer[]> => payloads(query(samples(tenant, 'pg_typeof(tone)::oid')));
+    assert.notDeepEqual(await oidOn(key), await oidOn(homeKey));
+  });
+
+  onBothShards('arrays, composites, domains and ranges have the OIDs of the home shard', (tenant) =>
+    binary(samples(tenant)),
+  );
+
+  onBothShards('anonymous records and row types of tables have the OIDs of the home shard', (tenant) =>
+    binary(
+      samples(tenant, 's, ARRAY[s], ROW(tone, ROW(), ARRAY[ROW(span, 1)], ARRAY[1], (nested).raw), ARRAY[ROW(tones)]'),
+    ),
+  );
+
+  onBothShards('OIDs are translated in a value that is larger than a network packet', (tenant) =>
+    binary(samples(tenant, 'ARRAY(SELECT ROW(nested, repeat($$x$$, n % 7)) FROM generate_series(1, 2000) n)')),
+  );
+
+  onBothShards('OIDs are translated when portals in different formats are read alternately', (tenant) => [
+    query('BEGIN'),
+    parse('', samples(tenant)),
+    bindPortal('binary', '', [], 1),
+    bindPortal('text', '', [], 0),
+    ...[1, 2, 3].flatMap(() => [execute('binary', 1), SYNC, execute('text', 1)]),
+    SYNC,
+    query('COMMIT'),
+  ]);
+
+  onBothShards('OIDs in binary cursors are translated, in both query protocols', (tenant) => [
+    query(`BEGIN; DECLARE c BINARY SCROLL CURSOR FOR ${samples(tenant)}; FETCH ALL c`),
+    ...binary('FETCH BACKWARD ALL c'),
+    query('COMMIT'),
+  ]);
+
+  onBothShards('OIDs are translated in a binary COPY of a query or of a reference table', (tenant) => [
+    query(`COPY /* ( é */ (${samples(tenant, `s.*, ')é', '2020-01-01'::date`)}) TO STDOUT (FORMAT binary)`),
+    ...binary(`COPY (${samples(tenant)} LIMIT 0) TO STDOUT WITH BINARY`),
+    query(`BEGIN; ${samples(tenant)}; COPY BINARY samples TO STDOUT; COPY samples (id, labels) TO STDOUT BINARY`),
+    query('COPY samples TO STDOUT; COMMIT'),
+  ]);
+
+  test('an error in the query of a binary COPY has its position', async () => {
+    const copy = (tenant: number): Buffer[] => [query(`COPY /* é */ (${samples(tenant, 'missing')}) TO STDOUT BINARY`)];
+    assert.deepEqual(await exchange(copy(key)), await exchange(copy(homeKey)));
+  });
+
+  test('OID translation between shards reflects DDL within a transaction, and its rollback', async () => {
+    await payloads(query('SET strata.multi_shard = on; BEGIN; CREATE TYPE added AS (tone tone); SAVEPOINT created'));
+    for (const sql of ['SELECT', 'DROP TYPE added; ROLLBACK TO created']) {
+      await payloads(query(sql));
+      const read = (tenant: number): Promise<Buffer[]> =>
+        payloads(...binary(samples(tenant, 'ARRAY[ROW(tone)::added]')));
+      assert.deepEqual(await read(key), await read(homeKey));
+    }
+    await payloads(query('ROLLBACK'));
+  });
+
+  test('binary parameters and COPY FROM take the OIDs of the home shard, and a scatter read returns them', async () => {
+    const [row] = await payloads(...binary(`${samples(homeKey, 'nested, tones')} DESC LIMIT 1`));
+    const tonesAt = 6 + row!.readInt32BE(2);
+    const [header] = await payloads(query('COPY (SELECT WHERE false) TO STDOUT BINARY'));
+    for (const tenant of [homeKey, key]) {
+      const insert = `INSERT INTO notes VALUES (${tenant}, $1, $2) RETURNING nested, tones`;
+      assert.deepEqual(await payloads(...binary(insert, row!.subarray(6, tonesAt), row!.subarray(tonesAt + 4))), [row]);
+      const tuple = [integer(2, 3), integer(4, 4), integer(4, tenant), row!.subarray(2)];
+      const data = Buffer.concat([header!.subarray(0, -2), ...tuple]);
+      await payloads(query('COPY notes FROM STDIN BINARY'), encodeMessage('d', data), COPY_DONE);
+    }
+    const all = await payloads(query('SET strata.scatter = on'), ...binary('SELECT nested, tones FROM notes'));
+    assert.deepEqual(all, [row, row, row, row]);
+  });
 });
 
 test('a read-only endpoint reads all shards, and writes none', async () => {

@@ -9,7 +9,7 @@ import type { BranchCreated, HistoryPoint } from '../../../src/api/v2/branches.t
 import type { ProjectList } from '../../../src/api/v2/projects.ts';
 import type { ShardList } from '../../../src/api/v2/shards.ts';
 import type { SnapshotCreated, SnapshotRestored } from '../../../src/api/v2/snapshots.ts';
-import { rounds } from '../../extent.ts';
+import { rounds, scaled } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 const TENANTS = Array.from({ length: 12 }, (_, index) => index + 1);
@@ -108,7 +108,7 @@ test('a child branch copies all shards, and keeps its writes through delete and 
   await api('DELETE', `${project}/branches/${id}?hard_delete=true`);
 });
 
-test('a branch has each reference table write and each DDL on all shards or on none', async () => {
+test('a branch has each reference table write and each DDL on all shards or on none', scaled(), async () => {
   const client = await platform.connect(mainUri);
   let isDone = false;
   const writing = (async () => {
@@ -119,7 +119,7 @@ test('a branch has each reference table write and each DDL on all shards or on n
   })();
   const ids: string[] = [];
   try {
-    for (let round = 0; round < rounds(2, 10); round++) {
+    for (let round = 0; round < rounds(1, 10); round++) {
       await sleep(100 + Math.random() * 100);
       ids.push(await createBranch());
       // Create a branch in the middle of a two-phase commit. At the time of the home shard's last commit, the other

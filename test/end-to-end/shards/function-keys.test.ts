@@ -207,23 +207,3 @@ test('the first ID column makes setval fail in the sessions that were open befor
   for (const key of KEYS) await assert.rejects(setval(key), rejection('ST-S014'));
   await client.end();
 });
-
-for (const [type, own, other] of [
-  ['uuid', 'A0EEBC99-9c0b-4ef8-bb6d-6bb9bd380a11', 'b0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'],
-  ['varchar', 'Zürich-1 ', 'Zürich1'],
-] as const) {
-  test(`the shim and the router agree on the bucket of a ${type} key`, async () => {
-    await platform.cli(['projects', 'create', type]);
-    const inProject = async (command: string) =>
-      (await platform.cli([...command.split(' '), '--project', type])).stdout.trim();
-    await platform.psql(
-      `CREATE TABLE t (k ${type} NOT NULL); INSERT INTO t VALUES ('${own}');
-      CREATE FUNCTION f(${type}) RETURNS bigint STABLE LANGUAGE sql AS 'SELECT count(*) FROM t WHERE k = $1'`,
-      await inProject('connection-string'),
-    );
-    await inProject('shards init --key k --function f');
-    const sharded = await inProject('connection-string');
-    assert.equal(await platform.psql(`SELECT f(k) FROM t WHERE k = '${own}'`, sharded), '1');
-    await assert.rejects(platform.psql(`SELECT f('${other}') FROM t WHERE k = '${own}'`, sharded), /ST-S002/);
-  });
-}

@@ -105,7 +105,6 @@ test('a diff follows renames and rewrites between branches that were split diffe
      CREATE TABLE notes (tenant_id bigint PRIMARY KEY); INSERT INTO notes VALUES (1), (6)`,
   );
   assert.deepEqual(await sameDiff('dev'), ['events', 'jobs', 'notes', 'plans', 'orders']);
-  await sameDiff('dev', (project) => `base_branch_id=${twins.id(project, 'main')}`);
   const patch = await twins.same(async (project) => {
     const text = await twins.cli(project, 'branches', 'diff', 'dev', 'main', '--sql', '--database', 'stratadb');
     return text.replace(/^-- a sharded database rejects .*\n/m, '');

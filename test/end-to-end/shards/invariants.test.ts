@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { rounds } from '../../extent.ts';
+import { isSlowRun, rounds, scaled } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { Random } from '../../simulation/random.ts';
 import { counters } from './invariants/counters.ts';
@@ -60,20 +60,22 @@ async function change(action: string): Promise<void> {
 }
 
 for (const [name, workload] of Object.entries(WORKLOADS)) {
-  test(`concurrent clients keep the invariant of ${name} (seed ${SEED})`, () =>
-    underLoad([workload], (load) => load.progress(8)));
+  test(`concurrent clients keep the invariant of ${name} (seed ${SEED})`, scaled(), () =>
+    underLoad([workload], (load) => load.progress(isSlowRun ? 8 : 4)),
+  );
 }
 
-test(`the invariants hold during splits and undos (seed ${SEED})`, () =>
+test(`the invariants hold during splits and undos (seed ${SEED})`, scaled(), () =>
   underLoad(ALL, async (load, random) => {
     await load.easeUntil(change(`${random.pick(await shop.names())}/split`));
     await load.progress(1);
     const shards = await shop.shards();
     await load.easeUntil(change(`${shards.find((shard) => shard.first_bucket % 2048 > 0)!.name}/undo`));
-  }));
+  }),
+);
 
 for (const victim of ['proxy', 'home shard', 'last shard'] as const) {
-  test(`the invariants hold when the ${victim} is killed (seed ${SEED})`, () =>
+  test(`the invariants hold when the ${victim} is killed (seed ${SEED})`, scaled(), () =>
     underLoad(ALL, async (load, random) => {
       const { endpoint_id: endpointId } = (await shop.shards()).at(victim === 'home shard' ? 0 : -1)!;
       load.expectsCrashes = true;
@@ -81,5 +83,6 @@ for (const victim of ['proxy', 'home shard', 'last shard'] as const) {
       if (victim === 'proxy') shop.platform.killService('proxy');
       else await shop.killCompute((path) => path.includes(endpointId!));
       await load.progress(1);
-    }));
+    }),
+  );
 }

@@ -1,6 +1,7 @@
 /**
  * Tests that the router sends each text or UUID shard key to the shard that has its row, however the key is written.
  */
+import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { literal } from '../../../src/postgres/sql-text.ts';
 import { COPY_DONE, copyData, EXECUTE, parse, query, SYNC } from '../pool/client-messages.ts';
@@ -13,11 +14,13 @@ const TYPES = {
     keys: ['', 'a', 'A', 'a ', ' a', "it's", 'é', 'é', '日本', '😀', '007', '7', 'x'.repeat(300)],
     spellings: (key: string) => [key, `${key} `],
     binary: (key: string) => Buffer.from(key),
+    inFunction: ['varchar', 'Zürich-1 ', 'Zürich1'],
   },
   uuid: {
     keys: UUIDS,
     spellings: (key: string) => [key, key.toUpperCase(), `{${key.replaceAll('-', '')}}`],
     binary: (key: string) => Buffer.from(key.replaceAll('-', ''), 'hex'),
+    inFunction: ['uuid', 'A0EEBC99-9c0b-4ef8-bb6d-6bb9bd380a11', 'b0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'],
   },
 };
 
@@ -26,11 +29,15 @@ let twins: TwinDatabases;
 before(async () => (twins = await TwinDatabases.start()));
 after(() => twins.platform.destroy());
 
-for (const [type, { keys, spellings, binary }] of Object.entries(TYPES)) {
+for (const [type, { keys, spellings, binary, inFunction }] of Object.entries(TYPES)) {
   test(`${type} shard keys find rows written before a split, or later by INSERT or COPY`, async () => {
     const values = keys.map((key) => `(${literal(key)}, 0)`).join();
-    const sql = `DROP TABLE IF EXISTS t; CREATE TABLE t (k ${type} NOT NULL, n int); INSERT INTO t VALUES ${values}`;
-    await twins.shard(sql, '--key k');
+    const [columnType, own, other] = inFunction;
+    const sql = `DROP TABLE IF EXISTS t, u; DROP FUNCTION IF EXISTS f;
+      CREATE TABLE t (k ${type} NOT NULL, n int); INSERT INTO t VALUES ${values};
+      CREATE TABLE u (k ${columnType} NOT NULL); INSERT INTO u VALUES ('${own}');
+      CREATE FUNCTION f(${columnType}) RETURNS bigint STABLE LANGUAGE sql AS 'SELECT count(*) FROM u WHERE k = $1'`;
+    await twins.shard(sql, '--key k --function f');
     await twins.resize(2);
     await twins.withTwin(async (twin) => {
       await twin.run([
@@ -49,6 +56,10 @@ for (const [type, { keys, spellings, binary }] of Object.entries(TYPES)) {
       await twin.query('UPDATE t SET n = n + 1; INSERT INTO t SELECT k, 9 FROM t ORDER BY k, n LIMIT 20 RETURNING k');
       for (const key of keys) await twin.query(`SELECT * FROM t WHERE k = ${literal(key)} ORDER BY n`);
     });
+    // The shim checks the keys in a function, and must agree with the router on their buckets.
+    const call = (key: string) => twins.platform.psql(`SELECT f(${key}) FROM u WHERE k = '${own}'`, twins.url);
+    assert.equal(await call('k'), '1');
+    await assert.rejects(call(`'${other}'`), /ST-S002/);
     await twins.resize(1);
     await twins.platform.cli(['shards', 'remove']);
   });

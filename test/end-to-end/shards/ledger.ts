@@ -29,11 +29,13 @@ const STATEMENTS = { payments: PAYMENT, rates: 'UPDATE rates SET version = versi
 export type Counts = Record<keyof typeof STATEMENTS, number>;
 
 export class LedgerWriters {
-  readonly acknowledged: Counts = { payments: 0, rates: 0 };
+  readonly acknowledged: Counts;
   readonly #running: Promise<unknown>;
   #isOver = false;
 
-  constructor(connect: () => Promise<Client>) {
+  /** The writers add their commits to `acknowledged`. */
+  constructor(connect: () => Promise<Client>, acknowledged: Counts = { payments: 0, rates: 0 }) {
+    this.acknowledged = acknowledged;
     const write = async (kind: keyof Counts): Promise<void> => {
       const client = await connect();
       try {

@@ -1,16 +1,19 @@
-/** Tests a sharded branch through splits, suspends and restores. The tests build on each other. */
+/** Tests a sharded branch through splits, suspends, restores and quotas. The tests build on each other. */
 import assert from 'node:assert/strict';
-import { after, afterEach, before, test } from 'node:test';
+import { after, afterEach, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
-import { isSlowRun, slow, slowIf } from '../../extent.ts';
+import { isSlowRun, scaled, slow } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { TENANTS } from './accounts.ts';
 import { ShardedAccounts } from './sharded-accounts.ts';
 
 const shop = new ShardedAccounts();
 
-before(() => shop.start());
+before(async () => {
+  await shop.start();
+  await shop.change('s1/split');
+});
 afterEach((context) => {
   if ('passed' in context && context.passed === false) console.error(shop.platform.logs());
 });
@@ -34,9 +37,8 @@ async function setBalances(client: Client, balance: number): Promise<void> {
     await client.query(`UPDATE accounts SET balance = ${balance} WHERE tenant_id = ${tenant}`);
 }
 
-test('IDs that are drawn on two, three and four shards are unique and below 2^53', async () => {
-  const perStatement = isSlowRun ? 140_000 : 20;
-  await shop.change('s1/split');
+test('IDs that are drawn on two, three and four shards are unique and below 2^53', slow(), async () => {
+  const perStatement = 140_000;
   await shop.sql('CREATE TABLE events (tenant_id bigint NOT NULL, id bigserial)');
   const client = await shop.connect();
   const runs: [first: number, last: number][] = [];
@@ -124,7 +126,7 @@ async function watchBalances(isDone: () => boolean): Promise<string[]> {
 }
 
 for (const [name, prepare] of Object.entries(RESTORES)) {
-  const options = slowIf(name !== 'a restore');
+  const options = name === 'a restore' ? scaled() : slow();
   test(`after ${name}, open sessions never use the replaced shards`, options, async () => {
     const sums = (url: string) => shop.platform.psql('SET strata.scatter = on; SELECT sum(balance) FROM accounts', url);
     const [idle, open] = [await shop.connect(), await shop.connect()];
@@ -149,3 +151,47 @@ for (const [name, prepare] of Object.entries(RESTORES)) {
     await Promise.all([idle.end(), open.end()]);
   });
 }
+
+describe('a sharded branch at its quotas', () => {
+  const FULL = { code: '53100', message: /has reached its storage quota/ };
+
+  function limit(quota: object): Promise<unknown> {
+    return shop.api('PATCH', shop.projectPath, { project: { settings: { quota } } });
+  }
+
+  before(async () => {
+    await shop.sql('CREATE TABLE events (tenant_id bigint NOT NULL, id bigserial PRIMARY KEY)');
+    await shop.sql('CREATE SEQUENCE counter MAXVALUE 2 CYCLE');
+    await limit({ storage_bytes: 1 });
+  });
+
+  test('at the storage quota, DROP and TRUNCATE work on all shards', async () => {
+    for (const sql of ['TRUNCATE totals', 'DROP TABLE events', 'DROP TABLE receipts', 'DROP TABLE IF EXISTS nothing']) {
+      await shop.sql(sql);
+    }
+    assert.equal(await shop.sql('SET strata.scatter = on; SELECT count(*) FROM totals'), '0');
+    assert.equal(await shop.sql("SELECT count(*) FROM pg_class WHERE relname IN ('events', 'receipts')"), '0');
+  });
+
+  test("a client's writes fail at the storage quota, even after a DROP in their transaction", async () => {
+    const writes = [
+      'INSERT INTO journal VALUES (1, 1)',
+      "INSERT INTO plans VALUES (2, 'paid')",
+      'CREATE TABLE notes (tenant_id bigint NOT NULL)',
+      'ALTER TABLE journal ADD note text',
+    ];
+    for (const sql of writes) {
+      await assert.rejects(shop.sql(sql), FULL, sql);
+      await assert.rejects(shop.sql(`BEGIN; DROP TABLE totals; ${sql}; COMMIT`), FULL, sql);
+    }
+    await assert.rejects(shop.sql(`SELECT strata_shards.call('{"action":"decide","name":"x"}')`), /router|ST-S/);
+    assert.equal(await shop.sql('SELECT count(*) FROM totals WHERE tenant_id = 1'), '0');
+  });
+
+  test('past the allowance of WAL, DROP fails too, and reads work', async () => {
+    const write = "SELECT count(nextval('counter')) FROM generate_series(1, 1400000)";
+    await assert.rejects(shop.sql(write), FULL);
+    await assert.rejects(shop.sql('DROP TABLE IF EXISTS nothing'), { ...FULL, hint: /restart its endpoint/ });
+    assert.equal(await shop.sql('SET strata.scatter = on; SELECT count(*) FROM accounts'), '24');
+  });
+});

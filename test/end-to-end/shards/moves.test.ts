@@ -12,7 +12,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { bucketOf } from '../../../src/sharding/buckets.ts';
 import { noPgbench } from '../../clients/programs.ts';
-import { rounds, slow, slowIf } from '../../extent.ts';
+import { rounds, scaled, slow, slowIf } from '../../extent.ts';
 import { deposit, TENANTS } from './accounts.ts';
 import { ShardedAccounts } from './sharded-accounts.ts';
 
@@ -51,7 +51,7 @@ async function runPgbench(isDone: () => boolean): Promise<number> {
   return count;
 }
 
-test('clients see no error during shard splits, cleanups and undos', { skip: noPgbench }, async (context) => {
+test('clients see no error during shard splits, cleanups and undos', scaled(noPgbench), async (context) => {
   let isDone = false;
   const changeAll = async (): Promise<void> => {
     for (let round = 0; round < rounds(1, 5); round++) {

@@ -1,14 +1,17 @@
 /**
- * Runs an application on each of four ORMs (orms/tracker.ts), on four shards and on an unsharded twin. Both have the
+ * Runs an application on each of four ORMs (orms/tracker.ts), on shards and on an unsharded twin. Both have the
  * schema that the ORM created. Each operation must succeed, and have the same result on both.
  */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
+import { isSlowRun, scaled, slow } from '../../extent.ts';
 import { withoutVerification } from '../../harness/platform.ts';
 import { MODELS, type Outcomes, runTracker, SEEDED_ID_END, seedOf, type Tracker, TRACKERS } from './orms/tracker.ts';
 import { TwinDatabases } from './twin-databases.ts';
 
-const installed = TRACKERS.filter(({ skip }) => !skip);
+/** The default suite has other applications on the ORMs other than Knex (applications.test.ts). */
+const isSlow = ({ name }: Tracker): boolean => name !== 'Knex';
+const installed = TRACKERS.filter((tracker) => !tracker.skip && (isSlowRun || !isSlow(tracker)));
 let twins: TwinDatabases;
 
 const forTracker = ({ program }: Tracker, url: string): string =>
@@ -43,14 +46,15 @@ before(async () => {
       `--sharded ${tableOf('tenant')}=id --reference ${tableOf('plan')} --unsharded ${migrationTables}`,
   );
   await twins.shard(installed.map(seedOf).join(''), `--key tenant_id ${classes.join(' ')}`);
-  await twins.resize(4);
+  await twins.resize(isSlowRun ? 4 : 2);
   for (const setting of ['scatter', 'multi_shard'])
     await platform.psql(`ALTER DATABASE stratadb SET strata.${setting} = on`, twins.url);
 });
 after(() => twins.platform.destroy());
 
 for (const tracker of TRACKERS) {
-  test(`${tracker.name} gets the results of an unsharded database`, { skip: tracker.skip }, async (t) => {
+  const options = (isSlow(tracker) ? slow : scaled)(tracker.skip);
+  test(`${tracker.name} gets the results of an unsharded database`, options, async (t) => {
     const [outcomes, expected] = await Promise.all([run(tracker, twins.url), run(tracker, twins.oracleUrl)]);
     const rejected = Object.entries(outcomes).filter(([, { error }]) => error !== undefined);
     t.diagnostic(`${rejected.length} of ${Object.keys(outcomes).length} operations are rejected`);

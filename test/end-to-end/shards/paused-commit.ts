@@ -27,10 +27,11 @@ export class ThreeShards {
   }
 
   async untilNonePrepared(): Promise<void> {
-    await waitUntil(
-      async () => (await this.preparedCount(1)) + (await this.preparedCount(2)) === 0,
-      'nothing is prepared',
-    );
+    for (const endpointId of this.#endpointIds.slice(1)) {
+      const client = await this.#platform.connectAdmin(endpointId);
+      const isNone = async () => (await client.query('TABLE pg_prepared_xacts')).rowCount === 0;
+      await waitUntil(isNone, 'nothing is prepared').finally(() => client.end());
+    }
   }
 
   /**

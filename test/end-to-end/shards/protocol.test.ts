@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import { seededRandom } from '../../../src/sharding/plan/random-statements.test-data.ts';
-import { rounds } from '../../extent.ts';
+import { rounds, scaled } from '../../extent.ts';
 import {
   bind,
   close,
@@ -320,18 +320,20 @@ scenario('large statements and large scatter results get the same responses as i
   await twin.query(`${SETTINGS}; SELECT k, id, '${"é''\\".repeat(500)}' FROM items ORDER BY k, id`);
 });
 
-scenario(`random batches have the same responses (seed ${SEED})`, async (twin) => {
-  const random = seededRandom(SEED);
-  const sent: string[] = [];
-  await twin.query(SETTINGS);
-  for (let left = rounds(300, 20_000); left > 0; left--) {
-    const batch = twin.status === 'E' && random(2) === 0 ? [query('ROLLBACK')] : randomBatch(random, keys);
-    if (twin.status === 'I') sent.length = 0;
-    sent.push(describeBatch(batch));
-    await twin.run(batch).catch((error: Error) => assert.fail(`${sent.join('\n')}\n${error.message}`));
-  }
-  await twin.query(`ROLLBACK; ${ALL_ITEMS}`);
-});
+test(`random batches have the same responses (seed ${SEED})`, scaled(), () =>
+  twins.withTwin(async (twin) => {
+    const random = seededRandom(SEED);
+    const sent: string[] = [];
+    await twin.query(SETTINGS);
+    for (let left = rounds(300, 20_000); left > 0; left--) {
+      const batch = twin.status === 'E' && random(2) === 0 ? [query('ROLLBACK')] : randomBatch(random, keys);
+      if (twin.status === 'I') sent.length = 0;
+      sent.push(describeBatch(batch));
+      await twin.run(batch).catch((error: Error) => assert.fail(`${sent.join('\n')}\n${error.message}`));
+    }
+    await twin.query(`ROLLBACK; ${ALL_ITEMS}`);
+  }),
+);
 
 test('statements that are too large or too deep are rejected, and the session continues', async () => {
   const client = await twins.platform.connect(twins.url);

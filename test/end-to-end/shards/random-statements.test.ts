@@ -1,5 +1,5 @@
 /**
- * Runs random statements through the router on 1, 2 and 5 shards. Each statement must either have the same outcome as
+ * Runs random statements through the router on several layouts. Each statement must either have the same outcome as
  * on one Postgres, or be rejected. Whether it is rejected must not depend on the number of shards. Each round is short,
  * so that the shards still hold the leftover copies of rows that a split moved away.
  */
@@ -16,7 +16,7 @@ import {
   seededRandom,
   SHARDED,
 } from '../../../src/sharding/plan/random-statements.test-data.ts';
-import { rounds, slow } from '../../extent.ts';
+import { isSlowRun, rounds, scaled, slow } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { ThreeShards } from './paused-commit.ts';
 import { TwinDatabases } from './twin-databases.ts';
@@ -48,22 +48,25 @@ after(() => twins.platform.destroy());
 
 for (let first = 0; first < STATEMENTS; first += ROUND_STATEMENTS) {
   const count = Math.min(ROUND_STATEMENTS, STATEMENTS - first);
-  test(`random statements ${first + 1} to ${first + count} match Postgres or are rejected (seed ${SEED})`, (t) =>
-    compare(t, count, [1, 2, 5]));
+  test(
+    `random statements ${first + 1} to ${first + count} match Postgres or are rejected (seed ${SEED})`,
+    scaled(),
+    (t) => compare(t, count, isSlowRun ? [1, 2, 5] : [1, 3]),
+  );
 }
 
 test(`the router treats 1,000 random statements alike on 1 and 64 shards (seed ${SEED})`, slow(), (t) =>
   compare(t, 1000, [1, 64]),
 );
 
-test(`random statements match Postgres while shards are split and joined (seed ${SEED})`, async () => {
+test(`random statements match Postgres while shards are split and joined (seed ${SEED})`, scaled(), async () => {
   const cases = Array.from({ length: rounds(60, 2000) }, randomCase);
-  await twins.resize(2);
+  await twins.resize(3);
   const expected = await outcomes(twins.oracleUrl, cases);
   const calm = await shardedOutcomes(cases, expected);
   const state = { isMoving: true };
   const moving = (async () => {
-    for (const shardCount of [3, 4, 3]) await twins.resize(shardCount);
+    for (const shardCount of isSlowRun ? [2, 4, 3] : [2, 3]) await twins.resize(shardCount);
   })().finally(() => (state.isMoving = false));
   try {
     do {
@@ -75,57 +78,61 @@ test(`random statements match Postgres while shards are split and joined (seed $
   }
 });
 
-test(`random writes take effect on all shards or none if the router is killed during the commit (seed ${SEED})`, async () => {
-  const { platform } = twins;
-  await twins.resize(3);
-  const { shards } = JSON.parse((await platform.cli(['shards', 'list', '--output', 'json'])).stdout) as ShardList;
-  const servers = new ThreeShards(
-    platform,
-    shards.map(({ endpoint_id: id }) => id!),
-  );
-  const tablesIn = async (client: Client): Promise<string> => linesOf([await client.query(READ_TABLES)].flat());
-  for (let round = 0; round < rounds(2, 20); round++) {
-    const client = await platform.connect(twins.url);
-    await client.query('SET strata.scatter = on; SET strata.multi_shard = on; BEGIN');
-    const writes = [
-      {
-        text: `INSERT INTO b SELECT k, ${100 + round} FROM generate_series(1, ${KEY_COUNT}) k`,
-        values: [] as string[],
-      },
-    ];
-    await client.query(writes[0]!);
-    while (writes.length < 8) {
-      const { text, values } = randomCase();
-      if (!text.includes('RETURNING')) continue;
-      await client.query('SAVEPOINT a');
-      const write = { text, values: [...values] };
-      await client.query(write).then(
-        () => writes.push(write),
-        () => client.query('ROLLBACK TO a'),
-      );
-    }
-    const isDecided = round % 2 === 0;
-    const isAcknowledged = await servers.holdCommit(client, isDecided, async () => platform.killService('proxy'));
-    await client.end();
-    await servers.untilNonePrepared();
-    await waitUntil(
-      () =>
-        platform.psql('SELECT 1', twins.url).then(
-          () => true,
-          () => false,
-        ),
-      'the proxy has restarted',
+test(
+  `random writes take effect on all shards or none if the router is killed during the commit (seed ${SEED})`,
+  scaled(),
+  async () => {
+    const { platform } = twins;
+    await twins.resize(3);
+    const { shards } = JSON.parse((await platform.cli(['shards', 'list', '--output', 'json'])).stdout) as ShardList;
+    const servers = new ThreeShards(
+      platform,
+      shards.map(({ endpoint_id: id }) => id!),
     );
+    const tablesIn = async (client: Client): Promise<string> => linesOf([await client.query(READ_TABLES)].flat());
+    for (let round = 0; round < rounds(2, 20); round++) {
+      const client = await platform.connect(twins.url);
+      await client.query('SET strata.scatter = on; SET strata.multi_shard = on; BEGIN');
+      const writes = [
+        {
+          text: `INSERT INTO b SELECT k, ${100 + round} FROM generate_series(1, ${KEY_COUNT}) k`,
+          values: [] as string[],
+        },
+      ];
+      await client.query(writes[0]!);
+      while (writes.length < 8) {
+        const { text, values } = randomCase();
+        if (!text.includes('RETURNING')) continue;
+        await client.query('SAVEPOINT a');
+        const write = { text, values: [...values] };
+        await client.query(write).then(
+          () => writes.push(write),
+          () => client.query('ROLLBACK TO a'),
+        );
+      }
+      const isDecided = round % 2 === 0;
+      const isAcknowledged = await servers.holdCommit(client, isDecided, async () => platform.killService('proxy'));
+      await client.end();
+      await servers.untilNonePrepared();
+      await waitUntil(
+        () =>
+          platform.psql('SELECT 1', twins.url).then(
+            () => true,
+            () => false,
+          ),
+        'the proxy has restarted',
+      );
 
-    const [sharded, oracle] = [await platform.connect(twins.url), await platform.connect(twins.oracleUrl)];
-    const [actual, unchanged] = [await tablesIn(sharded), await tablesIn(oracle)];
-    if (isDecided || isAcknowledged || actual !== unchanged) {
-      for (const write of writes) await oracle.query(write);
-      assert.equal(actual, await tablesIn(oracle), JSON.stringify(writes));
+      const [sharded, oracle] = [await platform.connect(twins.url), await platform.connect(twins.oracleUrl)];
+      const [actual, unchanged] = [await tablesIn(sharded), await tablesIn(oracle)];
+      if (isDecided || isAcknowledged || actual !== unchanged) {
+        for (const write of writes) await oracle.query(write);
+        assert.equal(actual, await tablesIn(oracle), JSON.stringify(writes));
+      }
+      await Promise.all([sharded.end(), oracle.end()]);
     }
-    await Promise.all([sharded.end(), oracle.end()]);
-  }
-});
+  },
+);
 
 async function compare(t: TestContext, count: number, layouts: readonly number[]): Promise<void> {
   const cases = Array.from({ length: count }, randomCase);

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import type { Client } from 'pg';
 import type { ShardList, ShardSummary } from '../../../src/api/v2/shards.ts';
 import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
@@ -12,27 +12,40 @@ type Response = Awaited<ReturnType<TestPlatform['api']>>;
 
 export class ShardedAccounts {
   platform!: TestPlatform;
+  projectId = '';
   projectPath = '';
   branchId = '';
   url = '';
   readonly ledger = new Ledger(() => this.connect());
-  readonly #directory = mkdtempSync(join(tmpdir(), 'strata-pause-'));
-  readonly #pauseFile = join(this.#directory, 'steps');
+  #pauseFile = '';
 
   async start(): Promise<void> {
+    this.#pauseFile = join(mkdtempSync(join(tmpdir(), 'strata-pause-')), 'steps');
     this.platform = await TestPlatform.start({ env: { STRATA_TEST_PAUSE: this.#pauseFile } });
-    await this.platform.psql(LEDGER_SCHEMA);
     const { projects } = await this.api<{ projects: { id: string }[] }>('GET', '/projects');
-    this.projectPath = `/projects/${projects[0]!.id}`;
+    await this.#shard(projects[0]!.id);
+  }
+
+  /** Starts in a new project on the platform of `other`. Only `other` can pause layout changes, or be destroyed. */
+  async startBeside(other: ShardedAccounts): Promise<void> {
+    this.platform = other.platform;
+    await this.#shard((await this.api<{ project: { id: string } }>('POST', '/projects', { project: {} })).project.id);
+  }
+
+  async #shard(projectId: string): Promise<void> {
+    const readUrl = async () => (await this.platform.cli(['connection-string', '--project', projectId])).stdout.trim();
+    await this.platform.psql(LEDGER_SCHEMA, await readUrl());
+    this.projectId = projectId;
+    this.projectPath = `/projects/${projectId}`;
     this.branchId = (
       await this.api<{ branches: { id: string }[] }>('GET', `${this.projectPath}/branches`)
     ).branches[0]!.id;
     await this.api('POST', this.#path, LEDGER_DECLARATION);
-    this.url = (await this.platform.cli(['connection-string'])).stdout.trim();
+    this.url = await readUrl();
   }
 
   async destroy(): Promise<void> {
-    rmSync(this.#directory, { recursive: true });
+    rmSync(dirname(this.#pauseFile), { recursive: true });
     await this.ledger.stop();
     await this.platform.destroy();
   }

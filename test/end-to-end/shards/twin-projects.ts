@@ -35,8 +35,8 @@ export class TwinProjects {
     this.platform = platform;
   }
 
-  static async start(env: Record<string, string> = {}): Promise<TwinProjects> {
-    const twins = new TwinProjects(await TestPlatform.start({ env }));
+  static async start(): Promise<TwinProjects> {
+    const twins = new TwinProjects(await TestPlatform.start());
     await twins.api('POST', '/projects', { project: { name: 'twin' } });
     for (const { id, name } of (await twins.api<ProjectList>('GET', '/projects')).projects) {
       twins.#paths.set(name, `/projects/${id}`);

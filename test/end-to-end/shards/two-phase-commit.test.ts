@@ -189,7 +189,7 @@ test('the home shard prunes two-phase commit decisions, except those that a shar
   );
   await home!.query('COMMIT');
   await waitUntil(async () => (await count(home!, 'strata_shards.commits')) <= 1, 'the decisions are deleted');
-  await waitUntil(async () => (await servers.preparedCount(2)) === 0, 'nothing is prepared');
+  await servers.untilNonePrepared();
   assert.equal(await count(other!, 'public.journal WHERE amount = -1'), 1);
   await Promise.all([home!.end(), other!.end()]);
 });

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import type { Client } from 'pg';
-import { rounds } from '../../extent.ts';
+import { rounds, scaled } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { DESCRIBE_PORTAL, EXECUTE, FLUSH, parse, query, SYNC } from '../pool/client-messages.ts';
 import type { TwinSession } from '../pool/twin-session.ts';
@@ -397,7 +397,7 @@ test('a scatter read never sees a write that follows its Bind', () =>
     assert.match(String((await twin.pooled.next())!.payload), /ST-S017.*has written since this query was bound/);
   }));
 
-test("a read-only transaction can run a query whose intermediate rows exceed the router's buffer", () =>
+test("a read-only transaction can run a query whose intermediate rows exceed the router's buffer", scaled(), () =>
   twins.withTwin((twin) =>
     succeed(
       twin,
@@ -412,7 +412,8 @@ test("a read-only transaction can run a query whose intermediate rows exceed the
       'FETCH 3 c; MOVE 30000 c; FETCH 3 c; CLOSE c',
       'UPDATE events SET n = n WHERE body IN (SELECT body FROM events WHERE n % 3 = 1 OR n > 9) AND n < 99',
     ),
-  ));
+  ),
+);
 
 test('REFRESH MATERIALIZED VIEW reads all shards, and keeps the query of the view', () =>
   twins.withTwin(async (twin) => {
