@@ -9,6 +9,7 @@ import { join } from 'node:path';
 import { after, before, describe, test, type TestContext } from 'node:test';
 import { promisify } from 'node:util';
 import { DEBIAN_PYTHON, noPgjdbc, noPsycopg, PGJDBC } from '../../clients/programs.ts';
+import { slowIf } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const driversDir = join(import.meta.dirname, '../drivers');
@@ -21,6 +22,15 @@ const PROGRAMS = [
 ] as const;
 /** The connection modes, each with the API query that returns its connection string. */
 const WAYS = { directly: 'pooled=false', pooled: 'pooled=true' };
+
+/**
+ * The combinations of the default suite. The other libraries send their statements through `pg`, and a direct session
+ * is that of Postgres once it has logged in.
+ */
+const ALWAYS_RUN = new Set([
+  ...['pg', 'postgres'].map((name) => `${name} directly`),
+  ...['pg', 'postgres', 'drizzle', 'prisma', 'psycopg', 'pgjdbc'].map((name) => `${name} pooled`),
+]);
 
 /** Timeout per test, which also ends a test whose query is never cancelled. */
 const TIMEOUT_MS = 60_000;
@@ -63,8 +73,9 @@ describe('common Postgres drivers work on direct and pooled connections', () => 
   };
 
   for (const [way, query] of Object.entries(WAYS)) {
+    const optionsOf = (name: string, skip?: string | false) => slowIf(!ALWAYS_RUN.has(`${name} ${way}`), skip);
     for (const name of MODULES) {
-      test(`the ${name} driver works ${way}`, async (context: TestContext) => {
+      test(`the ${name} driver works ${way}`, optionsOf(name), async (context: TestContext) => {
         const { tests } = (await import(join(driversDir, `${name}.js`))) as { tests: DriverTests };
         await withBranch(`${name}-${way}`, query, async (uri) => {
           for (const [what, run] of Object.entries(tests))
@@ -73,7 +84,7 @@ describe('common Postgres drivers work on direct and pooled connections', () => 
       });
     }
     for (const { name, skip, command } of PROGRAMS) {
-      test(`the ${name} driver works ${way}`, { skip }, async () => {
+      test(`the ${name} driver works ${way}`, optionsOf(name, skip), async () => {
         const [file, ...args] = command;
         await withBranch(`${name}-${way}`, query, (uri) =>
           promisify(execFile)(file, args, { cwd: driversDir, env: { ...process.env, DATABASE_URL: uri } }),

@@ -4,6 +4,7 @@ import { testApiClient } from '../neon-clients/api-client.ts';
 import { testOlderNeonctl } from '../neon-clients/neonctl.ts';
 import { testSdk } from '../neon-clients/sdk.ts';
 import { testToolkit } from '../neon-clients/toolkit.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 describe("Neon's CLI and client libraries work with Strata", { concurrency: 2 }, () => {
@@ -13,7 +14,7 @@ describe("Neon's CLI and client libraries work with Strata", { concurrency: 2 },
   });
   after(() => platform?.destroy());
 
-  testOlderNeonctl(2, () => platform);
+  testOlderNeonctl(2, () => platform, slow());
   testApiClient(() => platform);
   testSdk(() => platform);
   testToolkit(() => platform);

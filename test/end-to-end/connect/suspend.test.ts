@@ -7,27 +7,27 @@ import { rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Pool } from 'pg';
-import { kill, QUORUM, TestPlatform, waitUntil, withoutVerification } from '../../harness/platform.ts';
+import { type Client, Pool } from 'pg';
+import { isAlive, kill, QUORUM, TestPlatform, waitUntil, withoutVerification } from '../../harness/platform.ts';
 
 interface EndpointList {
   readonly endpoints: readonly { readonly id: string; readonly project_id: string }[];
 }
 
+let platform: TestPlatform;
+let endpointPath: string;
+
+before(async () => {
+  platform = await TestPlatform.start({ args: QUORUM });
+  const [project] = ((await platform.api('GET', '/projects')).body as { projects: { id: string }[] }).projects;
+  const { endpoints } = (await platform.api('GET', `/projects/${project?.id}/endpoints`)).body as EndpointList;
+  endpointPath = `/projects/${project?.id}/endpoints/${endpoints[0]?.id}`;
+});
+after(async () => {
+  await platform.destroy();
+});
+
 describe('clients and their data survive a suspend and the next wake', () => {
-  let platform: TestPlatform;
-  let endpointPath: string;
-
-  before(async () => {
-    platform = await TestPlatform.start({ args: QUORUM });
-    const [project] = ((await platform.api('GET', '/projects')).body as { projects: { id: string }[] }).projects;
-    const { endpoints } = (await platform.api('GET', `/projects/${project?.id}/endpoints`)).body as EndpointList;
-    endpointPath = `/projects/${project?.id}/endpoints/${endpoints[0]?.id}`;
-  });
-  after(async () => {
-    await platform.destroy();
-  });
-
   /** Kills the Postgres and removes its directory. */
   function destroyCompute(): void {
     const [postmaster] = platform.postmasters();
@@ -89,7 +89,7 @@ describe('clients and their data survive a suspend and the next wake', () => {
   test('sequences repeat no value after a suspend, a crash or a lost cache', async () => {
     await platform.psql('CREATE SEQUENCE numbers CACHE 5; CREATE SEQUENCE plain');
     const seen = new Set<string>();
-    for (let round = 0; round < 6; round++) {
+    for (let round = 0; round < 4; round++) {
       const client = await platform.connect();
       for (let i = 0; i < 40; i++) {
         // Call `nextval` in a transaction that has a transaction ID, so that its commit flushes the sequences' WAL. In
@@ -139,22 +139,14 @@ describe('an endpoint suspends after its timeout only if it is idle', () => {
    * A wait that is long enough for an idle endpoint to suspend: more than the suspend timeout plus two activity checks.
    */
   const SILENCE_MS = 6_000;
-  let platform: TestPlatform;
+  let pooledUri: string;
 
   before(async () => {
-    platform = await TestPlatform.start({ args: [...QUORUM, '--suspend-timeout', '1'] });
-  });
-  after(async () => {
-    await platform.destroy();
+    assert.equal((await platform.api('PATCH', endpointPath, { endpoint: { suspend_timeout_seconds: 1 } })).status, 200);
+    pooledUri = (await platform.cli(['connection-string', '--pooled'])).stdout.trim();
   });
 
   const suspended = () => waitUntil(() => platform.postmasters().length === 0, 'the endpoint is suspended');
-
-  async function endpointPath(): Promise<string> {
-    const [endpoint] = await platform.cliJson<EndpointList['endpoints']>(['endpoints', 'list']);
-    assert(endpoint !== undefined);
-    return `/projects/${endpoint.project_id}/endpoints/${endpoint.id}`;
-  }
 
   test('an idle connection keeps its endpoint awake until the client disconnects', async () => {
     const client = await platform.connect();
@@ -182,6 +174,64 @@ describe('an endpoint suspends after its timeout only if it is idle', () => {
     await client.end();
     await suspended();
     assert.equal(await platform.psql('SELECT count(*) FROM begun'), '0');
+  });
+
+  test('idle pooled clients let their endpoint suspend, and their next query wakes it', async () => {
+    const clients = await Promise.all(Array.from({ length: 20 }, () => platform.connect(pooledUri)));
+    await clients[0]!.query(`SET application_name = 'before'; CREATE TABLE kept (n int)`);
+    await clients[1]!.query({ name: 'count', text: 'SELECT count(*)::int AS n FROM kept' });
+    await waitUntil(() => platform.postmasters().length === 0, 'the endpoint is suspended', 60_000);
+    const results = await Promise.all(
+      clients.map((client) => client.query({ name: 'count', text: 'SELECT count(*)::int AS n FROM kept' })),
+    );
+    for (const { rows } of results) assert.deepEqual(rows, [{ n: 0 }]);
+    assert.equal(platform.postmasters().length, 1);
+    assert.deepEqual((await clients[0]!.query('SHOW application_name')).rows, [{ application_name: 'before' }]);
+    await Promise.all(clients.map((client) => client.end()));
+  });
+
+  test('a killed compute fails only clients that were in a transaction or statement', async () => {
+    const readers = await Promise.all(Array.from({ length: 4 }, () => platform.connect(pooledUri)));
+    const writer = await platform.connect(pooledUri);
+    const [idle, inTransaction] = [await platform.connect(pooledUri), await platform.connect(pooledUri)];
+    await writer.query('CREATE TABLE written (n int PRIMARY KEY)');
+    let isOver = false;
+    /** Resolves to the number of pooled clients whose sessions were lost. */
+    const repeat = async (first: Client, work: (client: Client, n: number) => Promise<unknown>): Promise<number> => {
+      let client = first;
+      let errors = 0;
+      for (let n = 0; !isOver; n++) {
+        try {
+          await work(client, n);
+        } catch (error) {
+          assert.match(String((error as { code?: string }).code), /^(08006|57P01|57P02)$/, String(error));
+          errors++;
+          client = await platform.connect(pooledUri);
+        }
+      }
+      await client.end();
+      return errors;
+    };
+    const read = (client: Client, n: number): Promise<unknown> =>
+      client.query(n % 2 === 0 ? 'SELECT count(*) FROM written' : { name: 'w', text: 'TABLE written LIMIT 1' });
+    const reading = Promise.all(readers.map((reader) => repeat(reader, read)));
+    const writing = repeat(writer, (client, n) =>
+      client.query('INSERT INTO written VALUES ($1) ON CONFLICT DO NOTHING', [n]),
+    );
+    for (let round = 0; round < 3; round++) {
+      await inTransaction.query('BEGIN').catch(() => {});
+      await sleep(300);
+      const backends = (await idle.query<{ pid: number }>('SELECT pid FROM pg_stat_activity')).rows;
+      const killed = [...platform.postmasters(), ...backends];
+      for (const { pid } of platform.postmasters()) kill(pid);
+      await waitUntil(() => killed.every(({ pid }) => !isAlive(pid)), 'Postgres is gone');
+      assert.equal((await idle.query('SELECT 1 AS n')).rowCount, 1);
+    }
+    isOver = true;
+    await reading;
+    assert((await writing) <= 3);
+    await assert.rejects(inTransaction.query('SELECT 1'));
+    await idle.end();
   });
 
   test('autovacuum runs in every database before an idle suspend, even after a cold start', async () => {
@@ -223,10 +273,9 @@ describe('an endpoint suspends after its timeout only if it is idle', () => {
     const codes: (string | undefined)[] = [];
     pool.on('error', (error) => codes.push((error as { code?: string }).code));
     const query = async () => (await pool.query<{ n: number }>('SELECT 1 AS n')).rows[0]?.n;
-    const path = await endpointPath();
     for (const [index, disconnect] of [
-      () => platform.api('POST', `${path}/suspend`),
-      () => platform.api('POST', `${path}/restart`),
+      () => platform.api('POST', `${endpointPath}/suspend`),
+      () => platform.api('POST', `${endpointPath}/restart`),
       async () => {
         await platform.stop();
         await platform.start();

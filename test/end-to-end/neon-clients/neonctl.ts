@@ -8,7 +8,7 @@ import { execFile } from 'node:child_process';
 import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { after, test } from 'node:test';
+import { after, test, type TestOptions } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { TestPlatform } from '../../harness/platform.ts';
@@ -90,8 +90,8 @@ export async function startLinkedProject() {
 }
 
 /** Tests an older neonctl, which is installed in node_modules as `neonctl-<major>`. */
-export function testOlderNeonctl(major: number, platform: () => TestPlatform): void {
-  void test(`neonctl ${major} creates, lists and restores a branch with roles and databases`, async () => {
+export function testOlderNeonctl(major: number, platform: () => TestPlatform, options: TestOptions): void {
+  void test(`neonctl ${major} creates, lists and restores a branch with roles and databases`, options, async () => {
     const neonctl = new Neonctl(`neonctl-${major}`, platform);
     try {
       const { project } = await neonctl.json<Created>(`projects create --name of-neonctl-${major}`);

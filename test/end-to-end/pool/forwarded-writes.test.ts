@@ -3,15 +3,26 @@
  * own writes at once, or get an error with a hint.
  */
 import assert from 'node:assert/strict';
+import { randomInt } from 'node:crypto';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import postgres from 'postgres';
 import { CACHE_TTL_MS } from '../../../src/api/gateway/logins.ts';
+import { cstring, encodeMessage } from '../../../src/postgres/wire.ts';
 import { copyIn } from '../../clients/copy-in.ts';
+import { RawSession } from '../../clients/raw-session.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { COPY_DONE, copyData, FLUSH, query } from './client-messages.ts';
+import { describeBatch, randomBatch, randomFrom, readable, TEXTS } from './random-pipelines.ts';
 
 const READ_FIRST = /cannot execute .* in a read-only transaction/;
+const ROUNDS = Number(process.env['STRATA_TEST_RUNS'] ?? 10);
+const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
+const WRITING = ['SELECT add()', 'SELECT add(), n FROM numbers ORDER BY n'];
+const NUMBERS =
+  `CREATE TABLE numbers (n int); CREATE FUNCTION add() RETURNS int LANGUAGE sql AS 'INSERT INTO numbers VALUES (9) ` +
+  `RETURNING n'`;
 
 describe("a read-only endpoint forwards its pooled clients' writes to the primary", () => {
   let platform: TestPlatform;
@@ -29,6 +40,7 @@ describe("a read-only endpoint forwards its pooled clients' writes to the primar
     await platform.psql(`CREATE TABLE notes (n int PRIMARY KEY, t text); CREATE SEQUENCE ids;
       CREATE FUNCTION add_note(n int) RETURNS int
         LANGUAGE plpgsql AS 'BEGIN INSERT INTO notes VALUES (n); RETURN n; END'`);
+    await platform.psql(NUMBERS);
     await set('on');
     client = await platform.connect(uri);
   });
@@ -189,6 +201,48 @@ describe("a read-only endpoint forwards its pooled clients' writes to the primar
     await assert.rejects(slow, { code: '57014' });
     assert.equal((await sql`SELECT 1 FROM notes WHERE n = 600`).count, 0);
     await sql.end();
+  });
+
+  // The pool may reject a write in only two cases: the client has already read in the same transaction, or has already
+  // received part of the response.
+  test(`random pipelines match the primary or are rejected (seed ${SEED}, ${ROUNDS} rounds)`, async () => {
+    await platform.psql('CREATE DATABASE oracle');
+    const oracle = Object.assign(new URL(platform.connectionString), { pathname: '/oracle' }).href;
+    await platform.psql(NUMBERS, oracle);
+    const random = randomFrom(SEED);
+    for (let round = 0; round < ROUNDS; round++) {
+      const sessions = [await RawSession.connectTo(oracle), await RawSession.connectTo(uri)];
+      for (const session of sessions) {
+        session.send(encodeMessage('Q', cstring('TRUNCATE numbers')));
+        await session.until(1);
+      }
+      const log: string[] = [];
+      for (let batch = 0; batch < 12; batch++) {
+        const { messages, readyCount } = randomBatch(random, [...TEXTS, ...WRITING]);
+        const cut = random(messages.length + 1);
+        const answers: string[][] = [];
+        for (const session of sessions) {
+          session.send(Buffer.concat(messages.slice(0, cut)));
+          if (random(2) === 0) await new Promise((resolve) => setImmediate(resolve));
+          session.send(Buffer.concat(messages.slice(cut)));
+          const answer = await session.until(readyCount);
+          // Skip ParameterStatus messages, which differ between primary and replica.
+          answers.push(answer.filter(({ type }) => type !== 'S').map(readable));
+        }
+        log.push(describeBatch(messages));
+        if (answers[1]!.some((answer) => answer.includes('|C25006|')) || answers[0]!.includes('Z E')) break;
+        assert.deepEqual(answers[1], answers[0], `round ${round} of seed ${SEED}, after:\n${log.join('\n--\n')}`);
+      }
+      for (const session of sessions) session.close();
+    }
+  });
+
+  test('a COPY forwarded to the primary continues when a Flush message follows its command', async () => {
+    const session = await RawSession.connectTo(uri);
+    session.send(Buffer.concat([query('COPY numbers FROM STDIN'), FLUSH, copyData('1\n'), COPY_DONE]));
+    const types = (await session.until(1)).map(({ type }) => type).filter((type) => type !== 'S');
+    assert.deepEqual(types, ['G', 'C', 'Z']);
+    session.close();
   });
 
   test('writes are rejected on direct connections, and after forwarding is turned off', async () => {
