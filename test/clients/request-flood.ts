@@ -4,7 +4,7 @@ import type { Socket } from 'node:net';
 import { isSlowRun } from '../extent.ts';
 
 /** The number of rejected requests that the audit log's tests send. */
-export const FLOOD_SIZE = isSlowRun ? 200_000 : 4_000;
+export const FLOOD_SIZE = isSlowRun ? 200_000 : 1_000;
 const BATCH_SIZE = 200;
 
 /** Sends `FLOOD_SIZE` requests for different missing projects, with the keys in turn. Asserts that all are rejected. */

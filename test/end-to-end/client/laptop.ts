@@ -124,10 +124,10 @@ export class Laptop {
   async startPlatform(): Promise<TestPlatform> {
     await provideClient();
     await this.#network?.start();
-    const args = ['--host', this.server];
-    const platform = (this.#platform = await TestPlatform.start({ args }));
+    // The first start only chooses the ports, and uses the cached data directory.
+    const platform = (this.#platform = await TestPlatform.start());
     await platform.stop();
-    await platform.start([...args, '--public-url', `https://${this.server}:${platform.httpPort}`]);
+    await platform.start(['--host', this.server, '--public-url', `https://${this.server}:${platform.httpPort}`]);
     return platform;
   }
 

@@ -57,7 +57,7 @@ function processTree(pid = findPlatform(dataDir).file.pid): number[] {
   }
 }
 
-test('eight processes on one platform build a test template once, and all see a failure', async (t) => {
+test('four processes on one platform build a test template once, and all see a failure', async (t) => {
   await assertBuiltOnce(t, { dataDir }, branchNames);
   strata = await startStrata({ dataDir });
   assert.equal(statSync(join(dataDir, 'sessions')).mode & 0o777, 0o700);

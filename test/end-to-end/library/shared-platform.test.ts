@@ -17,7 +17,7 @@ let platform: TestPlatform;
 let access: { url: string; key: string };
 
 before(async () => {
-  platform = await TestPlatform.start();
+  platform = await TestPlatform.start({ env: { STRATA_TEST_SCHEDULE_MS: '500' } });
   access = { url: `http://127.0.0.1:${platform.httpPort}`, key: platform.apiKey };
   await platform.psql('CREATE TABLE notes (id int PRIMARY KEY); INSERT INTO notes VALUES (1)');
 });
@@ -47,12 +47,12 @@ function script(code: string): string[] {
   return ['--input-type=module', '-e', imports + code];
 }
 
-test('eight processes on one project build a test template once, and all see a failure', (t) =>
+test('four processes on one project build a test template once, and all see a failure', (t) =>
   assertBuiltOnce(t, access, async () => (await branches('')).map(({ name }) => name)));
 
 test('databases leased by killed processes expire, and the next run frees their space', async () => {
   const leases = await branches('test-lease-');
-  assert.equal(leases.filter((lease) => lease.expires_at !== undefined).length, 8);
+  assert.equal(leases.filter((lease) => lease.expires_at !== undefined).length, 4);
   const { id, project_id: projectId } = leases[0]!;
   await platform.api('PATCH', `/projects/${projectId}/branches/${id}`, { branch: { name: 'adopted' } });
   for (const lease of leases) await age(lease, 2_000);

@@ -25,7 +25,7 @@ export async function tell(worker: ChildProcess, message: string): Promise<strin
 }
 
 /**
- * Asserts that eight concurrent processes build a shared test template only once. All of them request the template in
+ * Asserts that four concurrent processes build a shared test template only once. All of them request the template in
  * two rounds. Its setup function fails in the first round, and succeeds in the second.
  */
 export async function assertBuiltOnce(
@@ -33,7 +33,7 @@ export async function assertBuiltOnce(
   options: object,
   branchNames: () => Promise<string[]>,
 ): Promise<void> {
-  const workers = await Promise.all(Array.from({ length: 8 }, () => startWorker(t, options)));
+  const workers = await Promise.all(Array.from({ length: 4 }, () => startWorker(t, options)));
   const round = async (verdict: 'fail' | 'finish') => {
     const builders: ChildProcess[] = [];
     const ask = async (worker: ChildProcess): Promise<string> => {

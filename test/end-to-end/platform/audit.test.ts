@@ -6,10 +6,11 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import type { AuditLogEntry } from '../../../src/api/v2/accounts.ts';
-import { TestPlatform } from '../../harness/platform.ts';
 import { FLOOD_SIZE, floodWithRejections } from '../../clients/request-flood.ts';
+import { scaled } from '../../extent.ts';
+import { TestPlatform } from '../../harness/platform.ts';
 
-test('audit entries survive a flood of rejected requests and a kill, and are part of a backup', async (context) => {
+test('audit entries survive many rejected requests and a kill, and are in a backup', scaled(), async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-audit-'));
   chmodSync(directory, 0o711);
   const platform = await TestPlatform.start();
@@ -19,13 +20,14 @@ test('audit entries survive a flood of rejected requests and a kill, and are par
     await restored?.destroy();
     rmSync(directory, { recursive: true, force: true });
   });
-  const logOf = (each: TestPlatform) => each.cliJson<AuditLogEntry[]>(['audit', '--limit', '1000']);
+  const logOf = async (each: TestPlatform) =>
+    ((await each.api('GET', '/audit_log?limit=1000')).body as { audit_log: AuditLogEntry[] }).audit_log;
   const { body } = await platform.api('POST', '/api_keys', { key_name: 'monitor', scope: 'metrics' });
   await platform.cli(['branches', 'create', 'dev']);
   await platform.cli(['export', 'dev', '--pgdata', join(directory, 'export')]);
   await platform.cli(['wal', 'dump', 'main', '--limit', '1']);
   await platform.cli(['connection-string', 'main']);
-  const earlier = await logOf(platform);
+  const earlier = await platform.cliJson<AuditLogEntry[]>(['audit', '--limit', '1000']);
   assert.deepEqual(
     earlier.slice(0, 3).map(({ kind, path, entity }) => `${kind} ${path.split('/').at(-1)} ${entity['branch_name']}`),
     ['read connection_uri main', 'read wal-dump main', 'read export dev'],

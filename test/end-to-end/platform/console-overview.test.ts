@@ -1,4 +1,4 @@
-/** Tests the console's overview, and the banner for a problem that stops work, in a real browser. */
+/** Tests the console's overview, its History page, and the banner for a problem that stops work, in a real browser. */
 import assert from 'node:assert/strict';
 import { readdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -9,7 +9,7 @@ import { noChromium } from '../../clients/programs.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { assertReadable, launchBrowser, openPage, visitPage } from './console-browser.ts';
 
-describe('the overview shows the health, the connection string and the own branches', { skip: noChromium }, () => {
+describe('the console shows the health, the history and the own branches', { skip: noChromium }, () => {
   let platform: TestPlatform;
   let browser: Browser;
   let admin: Page;
@@ -27,7 +27,7 @@ describe('the overview shows the health, the connection string and the own branc
     await platform?.destroy();
   });
 
-  const button = (page: Page, name: string) => page.getByRole('button', { name, exact: true });
+  const button = (page: Page, name: string | RegExp) => page.getByRole('button', { name, exact: true });
   const region = (page: Page, name: string) => page.getByRole('region', { name });
 
   test('an admin sees the result of doctor, and a working connection string without scrolling', async () => {
@@ -41,6 +41,63 @@ describe('the overview shows the health, the connection string and the own branc
       const { y, height } = (await uri.boundingBox())!;
       assert(y + height < admin.viewportSize()!.height, name);
     }
+  });
+
+  test('the History page shows writes over time, a commit, and the versions of a row', async () => {
+    for (const sql of [
+      'CREATE TABLE orders (price int, id int, PRIMARY KEY (id) INCLUDE (price)); CREATE TABLE notes (line text)',
+      'INSERT INTO orders SELECT i, i FROM generate_series(1, 40) i',
+      'INSERT INTO orders SELECT i, i FROM generate_series(41, 50) i',
+      'UPDATE orders SET price = 0',
+      `INSERT INTO notes VALUES ('later')`,
+      'DELETE FROM orders WHERE id = 7',
+    ]) {
+      await platform.psql(sql);
+    }
+    const rowsOf = (name: string) => admin.getByRole('table', { name }).locator('tbody tr');
+    const chart = admin.getByRole('figure');
+
+    await visitPage(admin, 'History');
+    await chart.getByText(/^102 rows in \d+ commits$/).waitFor();
+    await rowsOf('Commits').first().getByText('public.orders -1').waitFor();
+    await assertReadable(admin, 'History');
+    await admin.getByLabel('Table', { exact: true }).fill('orders');
+    await button(admin, 'Search').click();
+    await button(admin, /: 101 rows in 5 commits$/).click();
+    await button(admin, 'Zoom out').waitFor();
+    await chart.getByText('101 rows in 5 commits').waitFor();
+    await admin.getByLabel('Order').selectOption('largest');
+    await rowsOf('Commits').first().filter({ hasText: 'public.orders ~50' }).getByRole('link').click();
+
+    await admin.getByText('50 updated').click();
+    await admin
+      .getByRole('region', { name: 'Rows of public.orders' })
+      .getByRole('cell', { name: '9 → 0', exact: true })
+      .waitFor();
+    await assertReadable(admin, 'Commit');
+    const command = await admin.getByRole('region', { name: 'Revert this commit' }).locator('code').innerText();
+    assert.match((await platform.cli(command.split(' ').slice(1))).stdout, /update_missing public\.orders id=7/);
+
+    await admin.getByRole('link', { name: 'All commits' }).click();
+    await admin.getByLabel('Row key').fill('7');
+    await button(admin, 'Search').click();
+    await rowsOf('Versions').nth(2).waitFor();
+    assert.match(
+      (await rowsOf('Versions').allTextContents()).join('\n'),
+      /Deleted\n.*Updatedprice 0\n.*Insertedprice 7id 7$/,
+    );
+    await admin.getByLabel('Table', { exact: true }).fill('ordrs');
+    await button(admin, 'Search').click();
+    await admin.getByRole('alert').getByText('table "ordrs"').waitFor();
+
+    await visitPage(admin, 'Tables');
+    await button(admin, 'orders').click();
+    await button(admin, /History of row 3$/).click();
+    await admin.getByRole('dialog').getByRole('heading', { name: 'History of row 3 in orders' }).waitFor();
+    await rowsOf('Versions').filter({ hasText: 'price 3' }).waitFor();
+    await assertReadable(admin, 'Row history');
+    await rowsOf('Versions').first().getByRole('link').click();
+    await admin.getByText('50 updated').waitFor();
   });
 
   test('a developer lands on their own branches, and creates one with one button', async () => {

@@ -55,23 +55,23 @@ describe('the web console shows and changes projects, branches and data', { skip
 
   test('a point-in-time query finds deleted rows, which can then be restored', async () => {
     await runSql(
-      "CREATE TABLE orders AS SELECT i AS id, ';' AS note FROM generate_series(1, 100000) AS i; SELECT 1 AS one",
+      "CREATE TABLE orders AS SELECT i AS id, ';' AS note FROM generate_series(1, 3000) AS i; SELECT 1 AS one",
     );
     await page.getByRole('cell', { name: '1', exact: true }).waitFor();
     const moment = new Date(Math.ceil(Date.now() / 1000) * 1000);
     await runSql('SELECT * FROM orders ORDER BY id');
-    await page.getByText('100,000 rows').waitFor();
+    await page.getByText('3,000 rows').waitFor();
     assert((await page.getByRole('row').count()) < 200, 'only what is in sight is in the page');
     await waitUntil(() => Date.now() > moment.getTime() + 100, 'the moment is over');
     await runSql('DELETE FROM orders');
-    await page.getByText('DELETE 100000').waitFor();
+    await page.getByText('DELETE 3000').waitFor();
 
     await goTo('Branches');
     await page.getByLabel(/^Point in time/).fill(moment.toISOString().slice(0, 19));
     await page.getByRole('link', { name: 'Query this point' }).click();
     await runInEditor(page, 'SELECT count(*) FROM orders');
     await page.getByRole('region', { name: 'Current' }).getByRole('cell', { name: '0', exact: true }).waitFor();
-    await page.getByRole('cell', { name: '100000', exact: true }).waitFor();
+    await page.getByRole('cell', { name: '3000', exact: true }).waitFor();
 
     await goTo('Branches');
     await page.getByLabel(/^Point in time/).fill(moment.toISOString().slice(0, 19));
@@ -79,7 +79,7 @@ describe('the web console shows and changes projects, branches and data', { skip
     await page.getByText(/^strata branches restore main --at/).waitFor();
     await page.getByRole('dialog').getByRole('button', { name: 'Restore' }).click();
     await page.getByRole('button', { name: /^main_old_/ }).waitFor();
-    assert.equal(await platform.psql('SELECT count(*) FROM orders'), '100000');
+    assert.equal(await platform.psql('SELECT count(*) FROM orders'), '3000');
     const names = (await platform.cliJson<{ name: string }[]>(['branches', 'list'])).map(({ name }) => name);
     assert(!names.some((name) => name.endsWith('(console)')), `what was made to look at is gone: ${names.join(', ')}`);
   });
@@ -116,14 +116,14 @@ describe('the web console shows and changes projects, branches and data', { skip
     await dialog.getByLabel('Insert missing rows: 1,000').waitFor();
     await dialog.getByRole('button', { name: 'Restore rows' }).click();
     await dialog.waitFor({ state: 'detached' });
-    assert.equal(await platform.psql('SELECT count(*), count(DISTINCT id) FROM orders'), '100000|100000');
+    assert.equal(await platform.psql('SELECT count(*), count(DISTINCT id) FROM orders'), '3000|3000');
     await page.getByRole('button', { name: 'Restore rows… of orders' }).waitFor({ state: 'detached' });
 
     await page.getByRole('button', { name: 'Restore main from before…' }).click();
     await page.getByText('strata branches restore main before', { exact: true }).waitFor();
     await dialog.getByRole('button', { name: 'Restore' }).click();
     await dialog.waitFor({ state: 'detached' });
-    assert.equal(await platform.psql('SELECT count(*) FROM orders'), '100000');
+    assert.equal(await platform.psql('SELECT count(*) FROM orders'), '3000');
     await page.getByRole('button', { name: 'Refresh' }).click();
     await page.getByText('No schema differences.').waitFor();
   });

@@ -5,7 +5,7 @@
  */
 import assert from 'node:assert/strict';
 import { execFile, execFileSync, spawn } from 'node:child_process';
-import { cpSync, existsSync, mkdirSync, mkdtempSync, readdirSync, rmSync, symlinkSync } from 'node:fs';
+import { cpSync, existsSync, mkdirSync, mkdtempSync, readdirSync, rmSync, symlinkSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { dirname, join, resolve } from 'node:path';
 import { createInterface } from 'node:readline';
@@ -14,7 +14,6 @@ import { promisify } from 'node:util';
 import { gunzipSync } from 'node:zlib';
 import { Client } from 'pg';
 import { freePort } from '../../../src/base/net/free-port.ts';
-import { cachePath } from '../../harness/run-cache.ts';
 
 export const run = promisify(execFile);
 const repository = resolve(import.meta.dirname, '../../..');
@@ -23,7 +22,6 @@ const PROGRAMS = [
   'npm',
   'npx',
   'git',
-  'gcc',
   'as',
   'ld',
   'sh',
@@ -34,6 +32,9 @@ const PROGRAMS = [
   'basename',
   'sed',
 ];
+/** npm has no option for the compression level, and its own level takes longer than all other steps of packing. */
+const FAST_GZIP = `const zlib = require('node:zlib'), { Gzip } = zlib;
+  zlib.Gzip = function (options) { return new Gzip({ ...options, level: 1 }); };`;
 
 /**
  * Simulates a newly set up machine, with an empty home directory and only a few programs on the PATH. Its files last
@@ -46,6 +47,8 @@ export async function newMachine() {
   const bin = join(folder, 'bin');
   mkdirSync(bin);
   for (const program of PROGRAMS) symlinkSync(onPath(program), join(bin, program));
+  // Compile without optimization, which is much faster. All other tests run the optimized libraries.
+  writeFileSync(join(bin, 'gcc'), `#!/bin/sh\nexec ${onPath('gcc')} "$@" -O0\n`, { mode: 0o755 });
   const home = join(folder, 'home');
   mkdirSync(home);
   const { stdout } = await run('npm', ['config', 'get', 'cache'], { cwd: folder });
@@ -53,6 +56,7 @@ export async function newMachine() {
     PATH: bin,
     HOME: home,
     npm_config_cache: stdout.trim(),
+    npm_config_audit: 'false',
     npm_config_update_notifier: 'false',
   };
   const files = execFileSync('git', ['ls-files', '-z'], { cwd: repository, encoding: 'utf8' }).split('\0');
@@ -63,15 +67,19 @@ export async function newMachine() {
   }
   return { folder, clone, env, use, pack };
 
-  /** The path of the tarball that `npm pack` builds in the clone. The test files of one run share it. */
+  /** Runs `npm pack` in the clone, and returns the path of the tarball. */
   async function pack(): Promise<string> {
-    const directory = cachePath(['package']) ?? join(folder, 'package');
-    mkdirSync(directory, { recursive: true });
     symlinkSync(join(repository, 'node_modules'), join(clone, 'node_modules'));
-    const script = '[ -e "$0/complete" ] || { npm pack --pack-destination "$0" && : >"$0/complete"; }';
-    await run(onPath('flock'), [directory, 'sh', '-c', script, directory], { cwd: clone, env });
-    const tarball = readdirSync(directory).find((name) => name.endsWith('.tgz'))!;
-    return join(directory, tarball);
+    const preload = join(folder, 'fast-gzip.cjs');
+    writeFileSync(preload, FAST_GZIP);
+    await run('node', ['--require', preload, join(bin, 'npm'), 'pack', '--pack-destination', folder], {
+      cwd: clone,
+      env,
+    });
+    return join(
+      folder,
+      readdirSync(folder).find((name) => name.endsWith('.tgz'))!,
+    );
   }
 
   /** Starts the platform with `command`, runs a CLI command and a query, and stops the platform. */

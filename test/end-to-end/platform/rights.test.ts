@@ -4,10 +4,11 @@ import { after, before, describe, test } from 'node:test';
 import type { Invitation } from '../../../src/api/v2/team/users.ts';
 import type { Api, Json } from '../../clients/control-api.ts';
 import { assertNamedBranchRights, assertRouteRights, assertStreamsEnd, type Send } from '../../clients/rights.ts';
+import { slow } from '../../extent.ts';
 import { callerOf, type Team, type TeamApi, teamOn, type TeamSteps } from '../../harness/team.ts';
 import { type Deployment, startDeployment } from './deployment.ts';
 
-const KEY_LIFETIME_MS = 15_000;
+const KEY_LIFETIME_MS = 4_000;
 
 let platform: Deployment;
 let people: Team;
@@ -54,8 +55,10 @@ void describe('a real platform enforces the documented access rules', { concurre
   test('every route admits each role and each kind of API key as the documented table says', () =>
     assertRouteRights(api, people, send));
 
-  test('a branch named in a query or a request body is authorized like one in the path', () =>
-    assertNamedBranchRights(api, people));
+  // control/routes/rights.test.ts makes the same requests in the default suite.
+  test('a branch named in a query or a request body is authorized like one in the path', slow(), () =>
+    assertNamedBranchRights(api, people),
+  );
 
   test('streams of events and logs end when their key expires or is revoked, or its owner is removed', async () => {
     const { project, main, maintainer } = people;

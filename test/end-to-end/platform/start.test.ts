@@ -201,13 +201,17 @@ describe('a started platform serves its API and CLI, and reports its status', ()
   test('strata start --output json prints one JSON line', async () => {
     const { connectionString } = platform;
     await platform.stop();
-    await platform.start(['--output', 'json']);
+    await platform.start(['--output', 'json'], { npm_lifecycle_event: 'start' });
     assert.deepEqual(JSON.parse(/^\{.*$/m.exec(platform.output)![0]), {
       connection_uri: connectionString,
       api_url: `http://127.0.0.1:${platform.httpPort}/api/v2`,
       state: 'ready',
     });
     assert.doesNotMatch(platform.output, /^(ready|postgresql:.*)$/m);
+  });
+
+  test('a platform started by npm stops on a signal to its own process', { timeout: 120_000 }, async () => {
+    assert.equal(await platform.stop(), 0);
   });
 });
 
