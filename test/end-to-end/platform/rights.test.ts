@@ -52,10 +52,11 @@ void describe('a real platform enforces the documented access rules', { concurre
   });
   after(() => platform?.destroy());
 
-  test('every route admits each role and each kind of API key as the documented table says', () =>
-    assertRouteRights(api, people, send));
+  // In the default suite, control/routes/rights.test.ts makes the requests of these two tests.
+  test('every route admits each role and each kind of API key as the documented table says', slow(), () =>
+    assertRouteRights(api, people, send),
+  );
 
-  // control/routes/rights.test.ts makes the same requests in the default suite.
   test('a branch named in a query or a request body is authorized like one in the path', slow(), () =>
     assertNamedBranchRights(api, people),
   );

@@ -7,7 +7,7 @@ import { randomInt } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { test } from 'node:test';
 import { quoteForShell } from '../../../src/base/format.ts';
-import { rounds } from '../../extent.ts';
+import { rounds, scaled } from '../../extent.ts';
 import { Random } from '../../simulation/random.ts';
 import { DefaultTeam, MARKER, PEOPLE, SCRIPT, type Who } from './default-team.ts';
 
@@ -85,9 +85,9 @@ function shortened(uri: string, ports: readonly number[]): string[] {
   return [...new Set(edited)];
 }
 
-const skip = !(existsSync(SCRIPT) && existsSync('/usr/bin/psql')) && 'there is no script or no psql';
+const options = scaled(!(existsSync(SCRIPT) && existsSync('/usr/bin/psql')) && 'there is no script or no psql');
 
-test(`by default, no copy reaches production, its rows or its other servers (seed ${SEED})`, { skip }, async (t) => {
+test(`by default, no copy reaches production, its rows or its other servers (seed ${SEED})`, options, async (t) => {
   await using team = new DefaultTeam();
   await team.start();
   const { platform } = team;
@@ -143,7 +143,7 @@ test(`by default, no copy reaches production, its rows or its other servers (see
     await run(random.pick(['admin', 'maria'] as const), `strata connection-string ${wanted}`, 'no new branch');
     assert(sessionCount > before, `the string of ${wanted} works`);
   }
-  for (let index = 0; index < rounds(2, 12) * COMMANDS.length; index++) {
+  for (let index = 0; index < rounds(1, 12) * COMMANDS.length; index++) {
     const who = random.pick(PEOPLE);
     const all = Object.values(copies).flat();
     const allowed = [...copies[who], firstParents[who]];

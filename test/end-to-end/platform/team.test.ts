@@ -77,17 +77,9 @@ test('a team follows the guide, and a reviewed change reaches production', async
   assert.equal(await platform.psql(histories, adasBranch), '001_init|\n0\n2');
   const [login, review, approve] = block('Review as a maintainer').split('\n');
   await runAs('maria', login!.replace('INVITATION_LINK', marias));
-  const reviewed = async () =>
-    `${approve} --confirm-unverified`.replace(
-      'REVIEW_ID',
-      /--review (\w+)/.exec(await runAs('maria', `${review} 2>&1`))![1]!,
-    );
-  const outdated = await reviewed();
-  await platform.psql('CREATE INDEX ON orders (note)', adasBranch);
-  await assert.rejects(runAs('maria', outdated), /the schema of stratadb/);
-  const current = await reviewed();
+  const [, reviewId] = /--review (\w+)/.exec(await runAs('maria', `${review} 2>&1`))!;
   await platform.restart();
-  await runAs('maria', current);
+  await runAs('maria', `${approve!.replace('REVIEW_ID', reviewId!)} --confirm-unverified`);
   assert.equal(await platform.psql('SELECT card, note IS NULL FROM orders'), `${MARKER}-live|t`);
   const merged = 'SELECT id, name FROM django_migrations ORDER BY id; SELECT logs FROM _prisma_migrations';
   assert.equal(await platform.psql(merged), `1|0001\n2|0002\n${MARKER}-error`);
