@@ -27,14 +27,13 @@ test('the examples of the README, the quickstart and the merge guide run verbati
   const state = { XDG_STATE_HOME: join(directory, 'state') };
   const platform = await TestPlatform.start({ env: state });
   context.after(() => platform.destroy());
-  const env = { ...state, PATH: path, STRATA_MAIN: process.env['STRATA_MAIN'] };
 
   /**
    * Runs a script in a directory without a data directory, so the CLI must find the platform through its registration
    * in XDG_STATE_HOME.
    */
   const run = (script: string): { status: number | null; stdout: string; stderr: string } =>
-    spawnSync('/bin/sh', ['-e', '-c', script], { cwd: directory, env, encoding: 'utf8' });
+    spawnSync('/bin/sh', ['-e', '-c', script], { cwd: directory, env: { ...state, PATH: path }, encoding: 'utf8' });
   const ok = (script: string): string => {
     const { status, stdout, stderr } = run(script);
     assert.equal(status, 0, `${script}\n${stdout}${stderr}`);
