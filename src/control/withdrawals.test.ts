@@ -349,6 +349,9 @@ test('keys and sessions end with the key that created them, unless that is the k
   const parent = await create(undefined, { expires_at: new Date(nowMs + 3_600_000).toISOString() });
   assert.equal(rowOf(parent)!.parent_key_id, null);
   const session = callerOf(new Accounts(control).sessions.open(undefined, 'laptop', rowOf(parent)));
+  const longer = { key_name: 'k', expires_at: new Date(nowMs + 7_200_000).toISOString() };
+  for (const { headers } of [parent, session])
+    await api.refused(400, [`cannot outlast API key ${parent.keyId}`], 'POST', '/api_keys', longer, headers);
   const [child, successor] = [await create(session), await create(parent)];
   const [grandchild, ofSuccessor] = [await create(child), await create(successor)];
   const all = [session, child, grandchild, successor, ofSuccessor];
@@ -359,6 +362,20 @@ test('keys and sessions end with the key that created them, unless that is the k
   assert.deepEqual(all.filter(rowOf), [successor, ofSuccessor]);
   await api.ok(200, 'DELETE', `/api_keys/${successor.keyId}`);
   assert.deepEqual(all.filter(rowOf), []);
+});
+
+test('the session of an invited user has a personal login of its own', async () => {
+  await using api = new Api();
+  const { main, maintainer, loginOf } = await setUp(api);
+  const { control, metadata, nowMs } = api.world;
+  const key = control.apiKeys.create('ci', 'all', null, { expires_at: nowMs + 1000 });
+  const maria = metadata.byId('users', metadata.byId('api_keys', maintainer.keyId)!.user_id);
+  const session = callerOf(new Accounts(control).sessions.open(maria, 'laptop', key));
+  const logins = [await loginOf(main, callerOf(key)), await loginOf(main, session)];
+  const working = () => Promise.all(logins.map((login) => login.works()));
+  assert.deepEqual(await working(), [true, true]);
+  await api.ok(200, 'DELETE', '/users/maria');
+  assert.deepEqual(await working(), [true, false]);
 });
 
 test('the key in the data directory counts as having seen all passwords', async () => {

@@ -89,8 +89,10 @@ export function apiKeysCommand(context: CliContext, ask: () => Ask = terminalAsk
       context.printError(
         `created key ${created.id}; it will not be shown again. To revoke it: strata api-keys revoke ${created.id}`,
       );
-      if (created.parent_key_id !== undefined)
-        context.printError(`note: the key ends when key ${created.parent_key_id} expires or is revoked`);
+      if (created.parent_key_id !== undefined) {
+        const expiry = created.expires_at === undefined ? '' : `expires at ${created.expires_at}, and `;
+        context.printError(`note: the key ${expiry}is revoked with key ${created.parent_key_id}`);
+      }
     });
   return new Command('api-keys')
     .description('list, create and revoke API keys')

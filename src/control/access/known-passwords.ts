@@ -3,7 +3,7 @@
  * seen, it may have set passwords with SQL, and it may have sessions whose password has been reset since.
  */
 import { isDiscarded } from '../../postgres/auth/passwords.ts';
-import type { BranchRow, Metadata, RoleRow } from '../metadata/metadata.ts';
+import type { BranchRow, Metadata, RoleRow, SeenPasswordRow } from '../metadata/metadata.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import { isWithdrawn, isWithdrawnEverywhere, withdrawPassword } from './withdrawn-passwords.ts';
 
@@ -112,11 +112,19 @@ export function withdrawUnread(metadata: Metadata, branch: BranchRow, verifiers:
 
 /** Omits the passwords that are already withdrawn everywhere. Without `projectIds`, all projects are included. */
 export function knowledgeOf(metadata: Metadata, holder: Holder, projectIds?: readonly string[]): Knowledge {
-  const { keeps = () => false } = holder;
   const seen = metadata
     .all(db.selectFrom('seen_passwords').selectAll().where('user_name', '=', holder.name.toLowerCase()))
-    .filter((row) => projectIds?.includes(row.project_id) ?? true)
-    .filter((row) => !isWithdrawnEverywhere(metadata, row.project_id, row.scram_verifier));
+    .filter((row) => projectIds?.includes(row.project_id) ?? true);
+  return knowledgeFrom(metadata, seen, holder.keeps);
+}
+
+/** Like `knowledgeOf`, for a holder with these records. */
+export function knowledgeFrom(
+  metadata: Metadata,
+  records: readonly SeenPasswordRow[],
+  keeps: Holder['keeps'] = () => false,
+): Knowledge {
+  const seen = records.filter((row) => !isWithdrawnEverywhere(metadata, row.project_id, row.scram_verifier));
   const passwords = new Map<string, KnownPassword>();
   const sessions: Login[] = [];
   /** The time from which the holder could run SQL in each branch. */

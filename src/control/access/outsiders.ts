@@ -2,11 +2,13 @@
  * An *outsider* is a user or API key that can use a project's open branches, but not its restricted ones. Strata asks
  * about a change of restriction only if an outsider gains or loses by it.
  */
-import type { BranchRow, Metadata } from '../metadata/metadata.ts';
+import type { BranchRow, Metadata, SeenPasswordRow } from '../metadata/metadata.ts';
 import { db, lit } from '../metadata/query.ts';
 import { Access } from './access.ts';
+import { GRANT_PREFIX, knowledgeFrom } from './known-passwords.ts';
 import { isStrict, originalsOf } from './restriction.ts';
 import { mayConnect, nameOfKey } from './seen-passwords.ts';
+import { isWithdrawnEverywhere } from './withdrawn-passwords.ts';
 
 export function hasOutsiders(metadata: Metadata, projectId: string): boolean {
   const members = db.selectFrom('members').select('role').where('project_id', '=', projectId);
@@ -16,37 +18,54 @@ export function hasOutsiders(metadata: Metadata, projectId: string): boolean {
   );
 }
 
-/** Returns true if an outsider owns the branch, has seen one of its passwords, or has it as the base for its work. */
+/** Returns true if an outsider owns the branch, can log in to it, or has it as the base for its work. */
 export function isUsedByOutsider(metadata: Metadata, branch: BranchRow): boolean {
-  if (isOwnedByOutsider(metadata, branch) || rolesSeenByOutsiders(metadata, branch).length > 0) return true;
+  if (isOwnedByOutsider(metadata, branch) || rolesKnownToOutsiders(metadata, branch).length > 0) return true;
+  if (hasPersonalLoginOfOutsider(metadata, branch)) return true;
   if (metadata.has(db.selectFrom('api_keys').select('id').where('sandbox_branch_id', '=', branch.id))) return true;
   const settings = JSON.parse(metadata.byId('projects', branch.project_id)!.settings) as Record<string, unknown>;
   return settings['development_base_id'] === branch.id && hasOutsiders(metadata, branch.project_id);
 }
 
-/** Returns the names of the login roles whose present password an outsider or a removed user has seen. */
-export function rolesSeenByOutsiders(metadata: Metadata, branch: BranchRow): string[] {
+/** Returns the names of the login roles whose password an outsider or a former holder has seen, or may have set. */
+export function rolesKnownToOutsiders(metadata: Metadata, branch: BranchRow): string[] {
+  const { passwords } = knowledgeFrom(metadata, recordsOfOutsiders(metadata, branch));
+  const logins = passwords.flatMap((each) => each.logins).filter((login) => login.branch.id === branch.id);
+  return logins.map(({ role }) => role.name);
+}
+
+function hasPersonalLoginOfOutsider(metadata: Metadata, branch: BranchRow): boolean {
+  return recordsOfOutsiders(metadata, branch).some(
+    ({ scram_verifier: grant }) =>
+      grant.startsWith(GRANT_PREFIX) && !isWithdrawnEverywhere(metadata, branch.project_id, grant),
+  );
+}
+
+/** Returns the records of the branch's passwords and personal logins that outsiders and former holders have had. */
+function recordsOfOutsiders(metadata: Metadata, branch: BranchRow): SeenPasswordRow[] {
+  const verifiers = db.selectFrom('roles').select('scram_verifier').where('branch_id', '=', branch.id);
   const seen = metadata.all(
     db
-      .selectFrom('roles')
-      .innerJoin('seen_passwords as seen', 'seen.scram_verifier', 'roles.scram_verifier')
-      .select(['roles.name', 'seen.user_name as holder'])
-      .where('seen.project_id', '=', branch.project_id)
-      .where('roles.branch_id', '=', branch.id)
-      .where('roles.can_log_in', '=', lit(1)),
+      .selectFrom('seen_passwords')
+      .selectAll()
+      .where('project_id', '=', branch.project_id)
+      .where((eb) => eb('branch_id', '=', branch.id).or('scram_verifier', 'in', verifiers)),
   );
   if (seen.length === 0) return [];
   const restricted = { ...branch, restricted: 1 };
   const users = metadata.all(db.selectFrom('users').selectAll());
   const keys = metadata.all(db.selectFrom('api_keys').selectAll());
-  const isOutsider = (holder: string): boolean => {
+  const withdrawn = db.selectFrom('withdrawn_passwords').select('kept_on').where('project_id', '=', branch.project_id);
+  return seen.filter(({ user_name: holder, scram_verifier: verifier }) => {
     const user = users.find(({ name }) => name.toLowerCase() === holder);
     if (user !== undefined) return !mayConnect(metadata, user, restricted);
+    if (!holder.includes(' ')) return true; // A removed user.
     const key = keys.find(({ id }) => nameOfKey(id) === holder);
-    // A key that no longer exists is usually an ended session, whose user has a record too.
-    return key === undefined ? !holder.includes(' ') : !new Access(metadata, key).may('branch.connect', restricted);
-  };
-  return [...new Set(seen.filter(({ holder }) => isOutsider(holder)).map(({ name }) => name))];
+    if (key !== undefined && !new Access(metadata, key).may('branch.connect', restricted)) return true;
+    // The end of a key withdraws its passwords. The end of a session does not, and its user has a record too.
+    const mayHaveEnded = key === undefined || key.expires_at !== null;
+    return mayHaveEnded && metadata.has(withdrawn.where('scram_verifier', '=', verifier));
+  });
 }
 
 /**

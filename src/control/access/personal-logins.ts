@@ -12,7 +12,7 @@ import { keysOfPassword, maskKeys, parseVerifier } from '../../postgres/scram.ts
 import { lastingKeyOf } from '../core/api-keys.ts';
 import type { ControlContext } from '../core/context.ts';
 import { isProductionHome } from '../core/production.ts';
-import type { BranchRow, Metadata, RoleRow } from '../metadata/metadata.ts';
+import type { ApiKeyRow, BranchRow, Metadata, RoleRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { Access } from './access.ts';
@@ -38,7 +38,7 @@ export class PersonalLogins {
   /** Returns the caller's name as a holder, or undefined if the caller gets the roles' own passwords on the branch. */
   holderOf({ key, user }: Access, branch: BranchRow): string | undefined {
     const { metadata } = this.#context;
-    const lasting = lastingKeyOf(metadata, key);
+    const lasting = holdingKeyOf(metadata, key);
     const expires = typeof lasting?.expires_at === 'number';
     if (!isProductionHome(branch) || !(expires || dependsOnProvider(metadata, key.user_id))) return undefined;
     if (metadata.byId('projects', branch.project_id)!.store_passwords === 0) return undefined;
@@ -51,7 +51,7 @@ export class PersonalLogins {
     const { metadata, now } = this.#context;
     const grant = grantOf(metadata, holder, branch);
     recordGrant(metadata, access, branch, grant.name, now());
-    return this.#password(lastingKeyOf(metadata, access.key)?.hash ?? access.user!.id, role, grant.number);
+    return this.#password(holdingKeyOf(metadata, access.key)?.hash ?? access.user!.id, role, grant.number);
   }
 
   /** Returns what the proxy needs to check the holder's password, or undefined if the holder may not connect now. */
@@ -100,6 +100,12 @@ export class PersonalLogins {
     const { clientKey, serverKey } = maskKeys(ownKeys, keys);
     return { verifier, maskedClientKey: clientKey.toString('base64'), maskedServerKey: serverKey.toString('base64') };
   }
+}
+
+/** Like `lastingKeyOf`, but the session of an invited user does not share the login of the key that invited them. */
+function holdingKeyOf(metadata: Metadata, key: ApiKeyRow): ApiKeyRow | undefined {
+  const lasting = lastingKeyOf(metadata, key);
+  return lasting === undefined || lasting.user_id === key.user_id ? lasting : key;
 }
 
 /** Returns true for a user of single sign-on, and for a user with a role that ends with another user's group. */

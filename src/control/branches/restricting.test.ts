@@ -4,6 +4,7 @@ import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { addBranch, addUser, callerOf } from '../../../test/harness/team.ts';
 import type { MaskInspection } from '../../api/masker/masker.ts';
 import { StrataError } from '../../base/errors.ts';
+import { isUsedByOutsider } from '../access/outsiders.ts';
 import { MIGRATIONS } from '../metadata/migrations.ts';
 import { emptyDatabase } from '../metadata/postgres-schema.ts';
 import { openRowsAdvice } from './restricting.ts';
@@ -180,3 +181,55 @@ test('the projects of earlier releases get strict mode', () => {
   const found = database.prepare('SELECT strict_restriction, restricted_branching FROM projects').get();
   assert.deepEqual({ ...found }, { strict_restriction: 1, restricted_branching: 'maintainers' });
 });
+
+for (const end of ['is revoked', 'expires'] as const) {
+  test(`a restriction needs a choice about a password that production kept when a key ${end}`, async () => {
+    await using api = new Api();
+    const { project, main, path, verifier } = await setUp(api);
+    const { control, nowMs } = api.world;
+    const terms = end === 'expires' ? { expires_at: new Date(nowMs + 60_000).toISOString() } : { project_id: project };
+    const key = callerOf(await api.ok(200, 'POST', '/api_keys', { key_name: 'ci', ...terms }));
+    await api.ok(200, 'GET', `${path}/roles/stratadb_owner/reveal_password?shared=true`, undefined, key.headers);
+    if (end === 'is revoked') await api.ok(200, 'DELETE', `/api_keys/${key.keyId}`, { accept_known_passwords: true });
+    api.world.nowMs += 60_000;
+    control.withdrawals.look();
+    const before = verifier();
+    await api.refused(409, ['accept_new_passwords'], 'PATCH', path, RESTRICT);
+    await api.ok(200, 'PATCH', path, { ...RESTRICT, accept_new_passwords: [main] });
+    assert.notEqual(verifier(), before);
+  });
+}
+
+for (const login of ['no login', 'a personal login', "the role's password"] as const) {
+  test(`a restriction asks only about the roles that a key with ${login} could have created`, async () => {
+    await using api = new Api();
+    const { project, main, at, path } = await setUp(api);
+    const { control, metadata, nowMs } = api.world;
+    const { id: endpoint } = control.endpoints.records.writerOf(main)!;
+    const createWithSql = async (name: string) => {
+      await control.endpoints.lifecycle.wake(endpoint);
+      const role = { name, scramVerifier: `verifier of ${name}` };
+      await control.context.computeAdmin.changeCatalog(endpoint, { kind: 'create-role', role });
+      await control.endpoints.catalogSync.look(main);
+      api.world.nowMs += 1000;
+    };
+    const uri = `${at}/connection_uri?database_name=stratadb&role_name=stratadb_owner`;
+    const session = callerOf(control.apiKeys.create('strata login on a'));
+    await api.ok(200, 'GET', uri, undefined, session.headers);
+    await api.ok(200, 'DELETE', `/api_keys/${session.keyId}`, undefined, session.headers);
+    await createWithSql('app');
+    const key = callerOf(control.apiKeys.create('ci', 'all', project, { expires_at: nowMs + 3_600_000 }));
+    if (login !== 'no login')
+      await api.ok(200, 'GET', `${uri}&shared=${login !== 'a personal login'}`, undefined, key.headers);
+    assert.equal(isUsedByOutsider(metadata, metadata.byId('branches', main)!), login !== 'no login');
+    await createWithSql('bi');
+    await api.ok(201, 'POST', `${path}/roles`, { role: { name: 'generated' } });
+    await control.operations.idle();
+    const before = control.catalog.roles(main).map((role) => role.scram_verifier);
+    if (login !== 'no login') await api.refused(409, ['role bi on main'], 'PATCH', path, RESTRICT);
+    await api.ok(200, 'PATCH', path, { ...RESTRICT, ...(login !== 'no login' && { accept_new_passwords: [main] }) });
+    const replaced = control.catalog.roles(main).filter((role) => !before.includes(role.scram_verifier));
+    const expected = { 'no login': [], 'a personal login': ['bi'], "the role's password": ['bi', 'stratadb_owner'] };
+    assert.deepEqual(replaced.map(({ name }) => name).toSorted(), expected[login]);
+  });
+}

@@ -11,7 +11,7 @@ import { quoteForShell } from '../../base/format.ts';
 import type { Access } from '../access/access.ts';
 import { exposureOf } from '../access/exposure.ts';
 import { ancestorsOf, holdersOf, rootOf } from '../access/lineage.ts';
-import { hasOutsiders, isUsedByOutsider, losesPasswords, rolesSeenByOutsiders } from '../access/outsiders.ts';
+import { hasOutsiders, isUsedByOutsider, losesPasswords, rolesKnownToOutsiders } from '../access/outsiders.ts';
 import { isStrict, originalsOf, restrictCopies } from '../access/restriction.ts';
 import { requireCaller } from '../core/caller.ts';
 import { requireAccepted } from '../core/consent.ts';
@@ -196,9 +196,9 @@ function requireConsent(
   ]);
 }
 
-/** Selects the logins whose password an outsider has seen, or that is in the connection string of an open branch. */
+/** Selects the logins whose password an outsider can know, or that is in the connection string of an open branch. */
 function knownLogins(metadata: Metadata, branch: BranchRow, logins: readonly RoleRow[]): RoleRow[] {
-  const seen = rolesSeenByOutsiders(metadata, branch);
+  const known = rolesKnownToOutsiders(metadata, branch);
   const ofOpenBranches = db
     .selectFrom('roles')
     .innerJoin('branches', 'branches.id', 'roles.branch_id')
@@ -209,7 +209,7 @@ function knownLogins(metadata: Metadata, branch: BranchRow, logins: readonly Rol
     .where((eb) => eb('deleted_at', 'is', null).or('recoverable_until', 'is not', null));
   return logins.filter(
     (role) =>
-      seen.includes(role.name) || metadata.has(ofOpenBranches.where('scram_verifier', '=', role.scram_verifier)),
+      known.includes(role.name) || metadata.has(ofOpenBranches.where('scram_verifier', '=', role.scram_verifier)),
   );
 }
 

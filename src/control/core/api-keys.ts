@@ -55,7 +55,7 @@ const keyWithHash = prepared((hash: Parameter<string>) =>
 
 /** Returns true for a key that is or was in the data directory. */
 export function isFileKey(key: ApiKeyRow): boolean {
-  return key.name === FILE_KEY_NAME && key.user_id === null && key.parent_key_id === null;
+  return key.name === FILE_KEY_NAME && key.user_id === null && key.parent_key_id === null && key.expires_at === null;
 }
 
 /** Returns true for the key of a browser or of a CLI login. */
@@ -69,6 +69,12 @@ export function isSessionKey({ name }: ApiKeyRow): boolean {
  */
 export function lastingKeyOf(metadata: Metadata, key: ApiKeyRow): ApiKeyRow | undefined {
   return isSessionKey(key) ? metadata.byId('api_keys', key.parent_key_id) : key;
+}
+
+/** Returns the keys that end with this key, at any depth, except the key `sparedId` and those that end with it. */
+export function descendantsOf(metadata: Metadata, id: number, sparedId?: number): ApiKeyRow[] {
+  const children = metadata.all(db.selectFrom('api_keys').selectAll().where('parent_key_id', '=', id));
+  return children.flatMap((row) => (row.id === sparedId ? [] : [row, ...descendantsOf(metadata, row.id, sparedId)]));
 }
 
 export class ApiKeys {
@@ -119,12 +125,6 @@ export class ApiKeys {
     const parent = lasting && isFileKey(lasting) ? undefined : lasting;
     const endMs = Math.min(expiresAt ?? Infinity, parent?.expires_at ?? Infinity);
     return { parent_key_id: parent?.id ?? null, expires_at: endMs === Infinity ? null : endMs };
-  }
-
-  /** Returns the keys that end with this key, at any depth, except the key `sparedId` and those that end with it. */
-  descendantsOf(id: number, sparedId?: number): ApiKeyRow[] {
-    const children = this.#metadata.all(db.selectFrom('api_keys').selectAll().where('parent_key_id', '=', id));
-    return children.flatMap((row) => (row.id === sparedId ? [] : [row, ...this.descendantsOf(row.id, sparedId)]));
   }
 
   /**

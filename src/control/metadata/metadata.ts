@@ -47,6 +47,7 @@ export type DatabaseRow = Row<'databases'>;
 export type OperationRow = Row<'operations'>;
 export type ApiKeyRow = Row<'api_keys'>;
 export type UserRow = Row<'users'>;
+export type SeenPasswordRow = Row<'seen_passwords'>;
 export type ImportRow = Row<'imports'>;
 export type FollowRow = Row<'follows'>;
 export type LeftoverSlotRow = Row<'leftover_slots'>;

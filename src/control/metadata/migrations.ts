@@ -834,4 +834,6 @@ export const MIGRATIONS: readonly string[] = [
   `,
   // This migration adds the key with which a key was created. Earlier keys depend on no other key.
   'ALTER TABLE api_keys ADD COLUMN parent_key_id INTEGER;',
+  // This migration adds the key with which an invitation link was created. Earlier links depend on no key.
+  'ALTER TABLE invitations ADD COLUMN parent_key_id INTEGER;',
 ];

@@ -202,7 +202,13 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
     compute_size_cu: 'number',
     is_isolated: 'number',
   },
-  invitations: { hash: 'string', user_id: 'string', created_by: 'string | null', expires_at: 'number' },
+  invitations: {
+    hash: 'string',
+    user_id: 'string',
+    created_by: 'string | null',
+    expires_at: 'number',
+    parent_key_id: 'number | null',
+  },
   rule_versions: {
     sequence: 'generated',
     project_id: 'string',

@@ -700,6 +700,8 @@ interface InvitationsTable {
   /** The user who created the link. Null if a key without an owner did. */
   readonly created_by: string | null;
   readonly expires_at: number;
+  /** The API key with which the link and its session end, as in `api_keys`. */
+  readonly parent_key_id: number | null;
 }
 
 /** The role passwords that each user has been shown (seen-passwords.ts). */

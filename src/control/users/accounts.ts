@@ -28,7 +28,7 @@ export class Accounts {
     const { metadata, now } = context;
     this.config = config;
     this.users = new Users(metadata, now);
-    this.invitations = new Invitations(metadata, this.users, now);
+    this.invitations = new Invitations(metadata, this.users, apiKeys, now);
     this.identities = new Identities(context, this.users, withdrawals);
     this.sessions = new Sessions(metadata, apiKeys, now);
     const { oidc, publicUrl } = config;

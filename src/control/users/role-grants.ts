@@ -8,6 +8,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import { PROJECT_ROLES, type ProjectRole } from '../../api/access/policy.ts';
 import { StrataError } from '../../base/errors.ts';
+import { descendantsOf } from '../core/api-keys.ts';
 import type { Metadata, Row, UserRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
 
@@ -194,7 +195,16 @@ export class RoleGrants {
 /** Revokes all of a user's keys and their invitation link. Returns the number of keys. */
 export function signOut(metadata: Metadata, userId: string): number {
   metadata.run(db.deleteFrom('invitations').where('user_id', '=', userId));
-  return metadata.run(db.deleteFrom('api_keys').where('user_id', '=', userId));
+  return revokeKeysOf(metadata, userId);
+}
+
+/** Revokes a user's keys, or only those for one project, and the keys that end with them. Returns their number. */
+export function revokeKeysOf(metadata: Metadata, userId: string, projectId?: string): number {
+  const owned = metadata.all(db.selectFrom('api_keys').selectAll().where('user_id', '=', userId));
+  return owned
+    .filter((key) => projectId === undefined || key.project_id === projectId)
+    .flatMap((key) => [key, ...descendantsOf(metadata, key.id)])
+    .reduce((count, { id }) => count + metadata.run(db.deleteFrom('api_keys').where('id', '=', id)), 0);
 }
 
 export function rankOf(role: UserRole | undefined): number {

@@ -70,6 +70,26 @@ test('an invitation ends when it expires, is replaced, or its creator is removed
   assert.equal(await statusOf(third), 401);
 });
 
+for (const end of ['expires', 'is revoked', 'is revoked by the session', 'loses its owner'] as const) {
+  test(`an invitation and its session end when the key that created the link ${end}`, async () => {
+    await using api = new Api();
+    await team(api);
+    const ada = await accept(api, await api.ok(201, 'POST', '/users', { name: 'ada', is_admin: true }));
+    const terms = { key_name: 'short', expires_at: new Date(api.world.nowMs + DAY_MS).toISOString() };
+    const key = callerOf(await api.ok(200, 'POST', '/api_keys', terms, ada.headers));
+    const invite = (name: string, by: Caller) => api.ok(201, 'POST', '/users', { name, is_admin: true }, by.headers);
+    const [session, unused] = [await accept(api, await invite('zed', key)), await invite('zoe', key)];
+    const independent = await accept(api, await invite('ida', ada));
+    if (end === 'expires') api.world.nowMs += DAY_MS;
+    else if (end === 'loses its owner') await api.ok(200, 'DELETE', '/users/ada');
+    else
+      await api.ok(200, 'DELETE', `/api_keys/${key.keyId}`, undefined, (end === 'is revoked' ? ada : session).headers);
+    await api.refused(401, [], 'GET', '/users/me', undefined, session.headers);
+    assert.equal((await post(api, 'invitation/accept', { code: codeOf(unused) })).status, 401);
+    assert.equal(await nameOf(api, independent), 'ida');
+  });
+}
+
 test('a maintainer cannot gain rights by using an invitation link for another user', async () => {
   await using api = new Api();
   const { project, maintainer } = await team(api);

@@ -7,7 +7,7 @@ import { StrataError } from '../../base/errors.ts';
 import type { Metadata, Row, UserRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
 import { requireClusterVersion } from '../metadata/settings.ts';
-import { RoleGrants, signOut } from './role-grants.ts';
+import { RoleGrants, revokeKeysOf, signOut } from './role-grants.ts';
 
 /**
  * The first cluster version that supports users. An earlier control plane would give every user's API key the rights of
@@ -95,8 +95,7 @@ export class Users {
     const loweredIds = [user.id, ...this.grants.set(user, projectId, undefined, undefined)];
     if (user.is_admin === 1) return { loweredIds, revokedCount: 0 };
     if (roles().length === 0) return { loweredIds, revokedCount: signOut(this.#metadata, user.id) };
-    const keys = db.deleteFrom('api_keys').where('user_id', '=', user.id).where('project_id', '=', projectId);
-    return { loweredIds, revokedCount: this.#metadata.run(keys) };
+    return { loweredIds, revokedCount: revokeKeysOf(this.#metadata, user.id, projectId) };
   }
 
   /** Removes a user, and the unused invitations that they created. Call it in a transaction. */

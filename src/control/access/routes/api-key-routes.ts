@@ -10,7 +10,7 @@ import type { Access } from '../access.ts';
 import { nameOfKey, passwordsOfKey, recordAllPasswords } from '../seen-passwords.ts';
 import { expiryAt } from '../../branches/branch-expiry.ts';
 import type { Control } from '../../control.ts';
-import { isFileKey, isSessionKey, type KeyTerms } from '../../core/api-keys.ts';
+import { descendantsOf, isFileKey, isSessionKey, type KeyTerms } from '../../core/api-keys.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import { USER_ID } from '../../routes/shapes.ts';
 import type { ApiKeyRow, Metadata } from '../../metadata/metadata.ts';
@@ -72,8 +72,8 @@ export function registerApiKeys({ serve, control }: ApiScope): void {
         if (isFileKey(row)) recordAllPasswords(context.metadata, row.id);
         // A user who signs out has lost nothing.
         const isSignOut = row.id === access.key.id && isSessionKey(row);
-        // A key that revokes its own parent replaces it, as in a rotation.
-        const below = keys.descendantsOf(row.id, access.key.id);
+        // A key that revokes its own parent replaces it, as in a rotation. A session would lose its limits by that.
+        const below = descendantsOf(context.metadata, row.id, isSessionKey(access.key) ? undefined : access.key.id);
         const holders = [...(isSignOut ? [] : [row]), ...below].map(({ id }) => ({ name: nameOfKey(id) }));
         const withdrawal = withdrawals.of(holders, { access });
         const others = below.length > 0 && { revoked_keys: below.map(({ id, name }) => ({ id, name })) };
@@ -135,6 +135,14 @@ function termsOf(
   const { sandbox, project_id: projectId, scope = 'all' } = body;
   const expiresAt = expiryAt(body.expires_at, context.now())?.expires_at ?? null;
   const terms = { user_id: access.key.user_id, ...apiKeys.termsBelow(access.key, expiresAt) };
+  if (expiresAt !== null && terms.expires_at !== expiresAt) {
+    throw new StrataError(
+      'bad-request',
+      `the new key cannot outlast API key ${terms.parent_key_id}, which expires at ` +
+        `${formatTimestampMs(terms.expires_at!)}: omit the expiration time, or create the key in your own session or ` +
+        'with the key file',
+    );
+  }
   if (sandbox === undefined && expiresAt === null) return terms;
   requireClusterVersion(context.metadata, LIMITS_CLUSTER_VERSION, 'limit an API key');
   if (sandbox === undefined) return terms;

@@ -22,7 +22,7 @@ export function registerUsers(api: ApiScope, accounts: Accounts): void {
   const { users, invitations } = accounts;
   const shown = (user: UserRow, access: Access) => shownUser(control, accounts, user, access);
   const invite = (user: UserRow, access: Access) => {
-    const { code, expiresAt } = invitations.create(user, access.user);
+    const { code, expiresAt } = invitations.create(user, access);
     const root = accounts.rootCertificate();
     const fingerprint = root?.fingerprint256.replaceAll(':', '').toLowerCase();
     const path = `/#invitation=${code}${fingerprint === undefined ? '' : `&ca=${fingerprint}`}`;

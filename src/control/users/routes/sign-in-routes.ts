@@ -87,8 +87,9 @@ export function registerSignIn(server: FastifyInstance, { context }: Control, ac
     post(routes, '/console/invitation', withCode, ({ code }) => ({ name: invitations.userOf(code).name }));
     post(routes, '/console/invitation/accept', withCode, (body, request) =>
       metadata.transaction(() => {
-        const user = identities.acceptWithoutProvider(invitations.accept(body.code), accounts.sso !== undefined);
-        return open(request, 'invitation', user, body.host);
+        const { user: invited, creator } = invitations.accept(body.code);
+        const user = identities.acceptWithoutProvider(invited, accounts.sso !== undefined);
+        return open(request, 'invitation', user, body.host, creator);
       }),
     );
 
@@ -151,7 +152,7 @@ function registerSingleSignOn(routes: FastifyInstance, context: ControlContext, 
     });
     const identity = readIdentity(claims, oidc);
     const session = metadata.transaction(() => {
-      const invited = attempt.invitation === undefined ? undefined : invitations.accept(attempt.invitation);
+      const invited = attempt.invitation === undefined ? undefined : invitations.accept(attempt.invitation).user;
       const user = identities.signIn(identity, invited, refreshToken);
       return user && open(request, 'oidc', user);
     });
