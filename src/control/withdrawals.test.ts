@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Api, type Json } from '../../test/clients/control-api.ts';
+import { waitUntil } from '../../test/harness/platform.ts';
 import {
   addBranch,
   addUser,
@@ -399,4 +400,21 @@ test('a WAL key opens no route, and ends with the role of its owner', async () =
   assert.throws(() => verify(maintainer.headers.authorization.slice(7)), { code: 'unauthorized' });
   await api.ok(200, 'PUT', `${at}/members/maria`, { role: 'developer' });
   assert.throws(() => verify(created['key']), { code: 'forbidden' });
+});
+
+test('a template of test databases loses its name with its password, so that the library builds another', async () => {
+  await using api = new Api();
+  const { at, maintainer, reveal } = await setUp(api);
+  const branch = {
+    name: 'test-template-0',
+    expires_at: new Date(api.world.control.context.now() + 3_600_000).toISOString(),
+  };
+  const body = { branch, endpoints: [{ type: 'read_write' }], annotation_value: { 'strata-test': '' } };
+  const made = await api.ok(201, 'POST', `${at}/branches`, body);
+  const [id, endpoint] = [made['branch'] as Json, (made['endpoints'] as Json[])[0]!].map((each) => String(each['id']));
+  await reveal({ branch: id! }, maintainer);
+  await api.ok(200, 'DELETE', `${at}/endpoints/${endpoint}`);
+  await waitUntil(() => api.world.control.endpoints.records.writerOf(id!) === undefined, 'the endpoint is deleted');
+  await api.ok(200, 'DELETE', '/users/maria');
+  assert.equal(api.world.metadata.byId('branches', id!)!.name, `test-template-0-${id}`);
 });

@@ -15,6 +15,7 @@ import type { BranchParts } from './branches/branch-parts.ts';
 import { isSessionKey } from './core/api-keys.ts';
 import { requireAccepted, takeIfAccepted } from './core/consent.ts';
 import { isProductionHome } from './core/production.ts';
+import { isTestBranch } from './endpoints/isolation.ts';
 import type { BranchRow, EndpointRow } from './metadata/metadata.ts';
 import { db } from './metadata/query.ts';
 import { servingShards } from './metadata/shard-layouts.ts';
@@ -81,6 +82,7 @@ export class Withdrawals {
         const kept = opened.filter(keeps);
         const ids = kept.map(({ branch }) => branch.id);
         withdrawPassword(metadata, projectId, verifier, ids, kept.every(mayDecide));
+        for (const { branch } of opened) this.#retireIfTemplate(branch.id);
       }
       if (passwords.size + sessions.length === 0) return;
       metadata.afterCommit(() => {
@@ -124,6 +126,17 @@ export class Withdrawals {
     if (this.#pending.size > 0 || !metadata.has(db.selectFrom('withdrawn_passwords').select('kept_on').limit(1)))
       return;
     operations.attempt('end of withdrawn passwords', RETRY_MS, () => this.#stopAll(endpoints.records.active()));
+  }
+
+  /**
+   * The template of test databases never starts again, so it cannot replace a password. Under another name, the library
+   * no longer finds it, and runs the setup again.
+   */
+  #retireIfTemplate(id: string): void {
+    const { metadata } = this.#parts.context;
+    const branch = metadata.byId('branches', id)!;
+    if (isTestBranch(branch) && this.#parts.endpoints.records.writerOf(id) === undefined && !branch.name.endsWith(id))
+      metadata.update('branches', id, { name: `${branch.name}-${id}` });
   }
 
   #stopAll(awake: readonly EndpointRow[], alsoIds: ReadonlySet<string> = new Set()): Promise<void> {

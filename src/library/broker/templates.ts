@@ -36,7 +36,8 @@ export async function claimTemplate(branches: TestBranches, inputHash: string, s
   const parent = await branches.defaultBranch();
   // Include the parent's timeline ID, so that a restore or major upgrade of the parent invalidates the template.
   // Include the owner, because a user or sandbox key cannot change another's branches.
-  const inputs = `${parent.timeline_id} ${inputHash}${await branches.owner()}`;
+  // A restriction of the parent extends to its templates, so it invalidates them too.
+  const inputs = `${parent.timeline_id} ${inputHash}${await branches.owner()}${parent.restricted === true ? '!' : ''}`;
   const hash = createHash('sha256').update(inputs).digest('hex').slice(0, 24);
   let awaitedId: string | undefined;
   let rejectionCount = 0;
