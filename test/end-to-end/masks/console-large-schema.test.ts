@@ -1,3 +1,5 @@
+import { noChromium } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { describeWorkflow } from './console-workflow.ts';
 
-describeWorkflow(1000);
+describeWorkflow(1000, slow(noChromium));

@@ -1,3 +1,4 @@
+import { noChromium } from '../../clients/programs.ts';
 import { describeWorkflow } from './console-workflow.ts';
 
-describeWorkflow(20, { checksEveryPage: true });
+describeWorkflow(20, { skip: noChromium }, { checksEveryPage: true });

@@ -6,10 +6,9 @@ import assert from 'node:assert/strict';
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { after, afterEach, before, describe, test } from 'node:test';
+import { after, afterEach, before, describe, test, type TestOptions } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
 import type { Branch } from '../../../src/api/v2/branches.ts';
-import { noChromium } from '../../clients/programs.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import {
@@ -35,8 +34,8 @@ const MIGRATION = 'ALTER TABLE users ADD phone text';
 const STEP_TIMEOUT_MS = 300_000;
 
 /** The source has `tableCount` tables. With `checksEveryPage`, the last test visits all pages as both users. */
-export function describeWorkflow(tableCount: number, { checksEveryPage = false } = {}): void {
-  void describe(`the console carries the workflow with ${tableCount} tables`, { skip: noChromium }, () => {
+export function describeWorkflow(tableCount: number, options: TestOptions, { checksEveryPage = false } = {}): void {
+  void describe(`the console carries the workflow with ${tableCount} tables`, options, () => {
     let platform: TestPlatform;
     let source: FollowedSource;
     let browser: Browser;
