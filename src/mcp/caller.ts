@@ -16,6 +16,8 @@ import { Refusal } from './replies.ts';
 export interface PlatformAccess {
   /** A client of the API, with the caller's key. */
   readonly api: ApiClient;
+  /** Inside the platform, a client for connection strings that the caller never sees. */
+  readonly unseenApi?: ApiClient;
   /** The host name by which the MCP client reaches the platform. Undefined if both are on the same machine. */
   readonly remoteHost?: string | undefined;
   /** The user's variables, which can ask for a stricter verification of SQL sessions. Absent inside the platform. */
@@ -50,6 +52,19 @@ const NEEDS = {
   revert_commit: 'revert',
 } as const;
 
+/**
+ * Throws if the branch's rows are restricted, unless the project lets developers branch from it. This applies even to a
+ * maintainer, because the model's provider would see the rows, and every developer could read a temporary copy.
+ */
+export function assertCopyable(target: Target): void {
+  if (isCopyable(target)) return;
+  throw new Refusal('The rows of this branch are restricted. Call create_branch with schemaOnly, and work there.');
+}
+
+function isCopyable({ project, branch }: Target): boolean {
+  return branch.restricted !== true || project.restricted_branching === 'developers';
+}
+
 export class Caller {
   readonly platform: PlatformAccess;
   readonly api: ApiClient;
@@ -81,6 +96,17 @@ export class Caller {
   async target({ projectId, branchId }: BranchArguments): Promise<Target> {
     const project = await this.project(projectId);
     return { project, branch: await this.branch(project, branchId) };
+  }
+
+  /** Like `target`, for a tool that shows rows. */
+  async rowsTarget(wanted: BranchArguments): Promise<Target> {
+    const target = await this.target(wanted);
+    if (!this.owns(target.branch)) assertCopyable(target);
+    return target;
+  }
+
+  seesRows(target: Target): boolean {
+    return this.owns(target.branch) || isCopyable(target);
   }
 
   async branch(project: Project, wanted: string | undefined): Promise<Branch> {

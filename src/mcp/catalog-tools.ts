@@ -1,7 +1,7 @@
 /** The MCP tools that describe a database, with fixed queries of its catalogs and statistics. */
 import * as z from 'zod';
 import { literal } from '../postgres/sql-text.ts';
-import { withCatalog, withDirectSession } from './databases.ts';
+import { withCatalog, withOwnQueries } from './databases.ts';
 import { Refusal, type Reply } from './replies.ts';
 import { sqlReply } from './sql-replies.ts';
 import type { SqlSession } from './sql-session.ts';
@@ -83,7 +83,7 @@ export const catalogTools: Tools = {
       if (!caller.may('branch.connect', target.branch)) {
         throw new Refusal('Your key cannot read the statistics of this branch: pass a branch of your own as branchId.');
       }
-      return withDirectSession(caller, target, input, async (session) => {
+      return withOwnQueries(caller, target, input, async (session) => {
         await session.runQuietly(BEGIN);
         await session.run(`SELECT extnamespace::regnamespace FROM pg_extension WHERE extname = 'pg_stat_statements'`);
         const schema = session.output.results.pop()?.rows?.[0]?.[0];

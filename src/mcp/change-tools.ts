@@ -69,7 +69,7 @@ export const changeTools: Tools = {
       maxRows: rowsPerTable,
     },
     async run({ maxRows: rows = DEFAULT_ROWS, ...input }, caller) {
-      const { branch } = await caller.target(input);
+      const { branch } = await caller.rowsTarget(input);
       // If the branch was rolled back, compare it with its branch point. The API would otherwise compare it with the
       // restored checkpoint, and hide the changes made before that.
       const isRestored = branch.last_reset_at !== undefined && branch.init_source === 'parent-data';
@@ -93,11 +93,12 @@ export const changeTools: Tools = {
     effect: 'reads',
     input: { projectId, branchId, targetBranchId, maxRows: rowsPerTable },
     async run({ maxRows: rows = DEFAULT_ROWS, ...input }, caller) {
-      const source = await caller.target(input);
+      const source = await caller.rowsTarget(input);
       const target = await mergeTarget(caller, source, input.targetBranchId);
+      const isHidden = !caller.seesRows({ ...source, branch: target });
       const merge = await caller.api.request('POST /projects/:project/merge_request_previews', {
         project: source.project.id,
-        body: { source_branch_id: source.branch.id, branch_id: target.id, rows },
+        body: { source_branch_id: source.branch.id, branch_id: target.id, rows, avoid_restricted_rows: isHidden },
       });
       const { conflict_count, conflicts, warnings, schema_statements, notes, tried_on } = merge;
       const { data: tables, isCut } = shorten(merge.tables, VALUE_LENGTH_MAX);

@@ -11,7 +11,7 @@ import type { Branch } from '../api/v2/branches.ts';
 import { allows, branchParams } from '../api/v2/client-helpers.ts';
 import type { Database } from '../api/v2/databases.ts';
 import { isLocalUrl } from '../base/net/addresses.ts';
-import type { Caller, Target } from './caller.ts';
+import { assertCopyable, Caller, type Target } from './caller.ts';
 import { Refusal } from './replies.ts';
 import { SqlSession } from './sql-session.ts';
 
@@ -37,23 +37,24 @@ export function withSession<T>(caller: Caller, target: Target, asked: SessionArg
   );
 }
 
-/**
- * Throws if the branch's rows are restricted, unless the project lets developers branch from it. This applies even to a
- * maintainer, because every developer could read the temporary copy.
- */
-export function assertCopyable({ project, branch }: Target): void {
-  if (branch.restricted !== true || project.restricted_branching === 'developers') return;
-  throw new Refusal('The rows of this branch are restricted. Call create_branch with schemaOnly, and work there.');
-}
-
 /** Calls `use` with a session for the MCP server's own queries of the system catalogs. */
 export function withCatalog<T>(caller: Caller, target: Target, asked: SessionArguments, use: Use<T>): Promise<T> {
   const { branch } = target;
   if (caller.may('branch.connect', branch) && allows(branch, 'connect'))
-    return withDirectSession(caller, target, asked, use);
+    return withOwnQueries(caller, target, asked, use);
   return withCopy(caller, branch, { isSchemaOnly: branch.restricted === true }, (copy) =>
     withDirectSession(caller, target, asked, use, { copy }),
   );
+}
+
+/**
+ * Like `withDirectSession`, for a session that runs none of the client's SQL. Inside the platform, the caller then does
+ * not count as knowing the branch's password, which therefore outlasts the caller's access.
+ */
+export function withOwnQueries<T>(caller: Caller, target: Target, asked: SessionArguments, use: Use<T>): Promise<T> {
+  const { platform, principal, signal } = caller;
+  const unseen = new Caller({ ...platform, api: platform.unseenApi ?? platform.api }, principal, signal);
+  return withDirectSession(unseen, target, asked, use);
 }
 
 /** Calls `use` with a session on the requested branch, or on its temporary copy if `copy` is given. */

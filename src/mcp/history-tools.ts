@@ -46,7 +46,7 @@ export const historyTools: Tools = {
       maxRows: count(100, `Changed rows to show for each table. Default: ${DEFAULT_ROWS}.`),
     },
     async run({ commitId: commit, maxRows: rows = DEFAULT_ROWS, ...input }, caller) {
-      const { branch } = await caller.target(input);
+      const { branch } = await caller.rowsTarget(input);
       const result = await caller.api.request('GET /projects/:project/branches/:branch/commits/:commit', {
         ...{ ...branchParams(branch), commit },
         query: { rows, value_length: VALUE_LENGTH_MAX + 1 },
@@ -65,7 +65,7 @@ export const historyTools: Tools = {
       key: z.array(keyValue).min(1).describe('The values of the primary key'),
     },
     async run({ tableName: table, key, before, ...input }, caller) {
-      const { branch } = await caller.target(input);
+      const { branch } = await caller.rowsTarget(input);
       const { name } = await findDatabase(caller, branch, input.databaseName);
       const result = await caller.api.request('GET /projects/:project/branches/:branch/row_history', {
         ...branchParams(branch),
@@ -86,7 +86,7 @@ export const historyTools: Tools = {
     effect: 'reads',
     input: { projectId, branchId, databaseName, since, sql: text('A boolean expression that is true now') },
     async run({ since, sql, ...input }, caller) {
-      const { branch } = await caller.target(input);
+      const { branch } = await caller.rowsTarget(input);
       const { name } = await findDatabase(caller, branch, input.databaseName);
       const data = await caller.api.request('GET /projects/:project/branches/:branch/bisect', {
         ...branchParams(branch),

@@ -2,7 +2,8 @@
 import * as z from 'zod';
 import { NO_OUTBOUND } from '../api/settings/read-only-settings.ts';
 import { rehearse } from '../library/rehearsal.ts';
-import { assertCopyable, withDirectSession, withSession } from './databases.ts';
+import { assertCopyable } from './caller.ts';
+import { withDirectSession, withSession } from './databases.ts';
 import type { Reply } from './replies.ts';
 import type { SqlSession } from './sql-session.ts';
 import { finalReply, sqlReply } from './sql-replies.ts';

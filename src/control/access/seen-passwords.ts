@@ -10,6 +10,7 @@
  *
  * Invariant: the record is durable before the response that contains the password is sent.
  */
+import { randomUUID } from 'node:crypto';
 import type { FastifyInstance, FastifyRequest } from 'fastify';
 import { decide } from '../../api/access/policy.ts';
 import type { SeenPassword } from '../../api/v2/team/users.ts';
@@ -20,6 +21,9 @@ import { PasswordTrace } from '../core/password-trace.ts';
 import type { BranchRow, Metadata, UserRow } from '../metadata/metadata.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import { isWithdrawn } from './withdrawn-passwords.ts';
+
+/** The header of a request whose response stays inside this process. Its name is a secret, so no client can send it. */
+export const UNSEEN = `strata-${randomUUID()}`;
 
 const recordsOf = (userName: Parameter<string>) =>
   db.selectFrom('seen_passwords').select('project_id').where('user_name', '=', userName);
@@ -44,7 +48,7 @@ const branchesWith = prepared((verifier: Parameter<string>) =>
 export function recordSeenPasswords(api: FastifyInstance, { metadata, now }: ControlContext): void {
   const traces = new WeakMap<FastifyRequest, PasswordTrace>();
   api.addHook('preHandler', (request, _reply, done) => {
-    if (isFileKey(request.access.key)) return done();
+    if (isFileKey(request.access.key) || UNSEEN in request.headers) return done();
     const trace = new PasswordTrace();
     traces.set(request, trace);
     trace.run(done);

@@ -10,6 +10,7 @@ import type { ErrorResponse } from '../../api/v2/values.ts';
 import { type ErrorCode, errorTable, publicCode, StrataError } from '../../base/errors.ts';
 import { isLocalUrl, LOOPBACK } from '../../base/net/addresses.ts';
 import type { HttpEndpoint } from '../../mcp/http.ts';
+import { UNSEEN } from '../access/seen-passwords.ts';
 import type { Control } from '../control.ts';
 import { remoteHostOf } from '../routes/answers.ts';
 
@@ -45,7 +46,8 @@ export function registerMcp(server: FastifyInstance, { apiKeys }: Control, isRea
       reply.raw.once('close', () => ended.abort());
       if (request.socket.destroyed) ended.abort();
       const { method, body, ip } = request;
-      const platform = { api: new InProcessClient(request), clientAddress: ip, remoteHost: remoteHostOf(request) };
+      const [api, unseenApi] = [new InProcessClient(request, {}), new InProcessClient(request, { [UNSEEN]: '1' })];
+      const platform = { api, unseenApi, clientAddress: ip, remoteHost: remoteHostOf(request) };
       const headers = new Headers(Object.entries(request.headers).map(([name, value]) => [name, String(value)]));
       endpoint ??= import('../../mcp/http.ts').then(({ HttpEndpoint }) => new HttpEndpoint());
       return (await endpoint).serve({ method, headers, body, keyId, platform, ended, revoked: revoked.signal });
@@ -67,13 +69,13 @@ function assertOrigin({ headers: { origin }, host }: FastifyRequest): void {
 /** Sends requests to this server without a socket, so that they have the address of the original request. */
 class InProcessClient extends ApiClient {
   readonly #server: FastifyInstance;
-  readonly #authorization: string;
+  readonly #headers: Readonly<Record<string, string>>;
   readonly #remoteAddress: string;
 
-  constructor({ server, headers, ip }: FastifyRequest) {
+  constructor({ server, headers, ip }: FastifyRequest, added: Readonly<Record<string, string>>) {
     super();
     this.#server = server;
-    this.#authorization = headers.authorization!;
+    this.#headers = { ...added, authorization: headers.authorization! };
     this.#remoteAddress = ip;
   }
 
@@ -81,7 +83,7 @@ class InProcessClient extends ApiClient {
     const request = {
       ...{ method: method as 'GET', url: path, remoteAddress: this.#remoteAddress },
       // The tools open their own sessions from this machine, so they need connection strings that work here.
-      headers: { authorization: this.#authorization, host: LOOPBACK },
+      headers: { ...this.#headers, host: LOOPBACK },
       ...(body !== undefined && { body: body as object }),
     };
     const { response } = await withRetryAfter(async () => {

@@ -26,6 +26,11 @@ export const STAND_IN_NOTES: Readonly<Record<RequestPreview['tried_on'], readonl
 
 export type PreviewParts = MergeParts & { readonly schemaBranches: SchemaBranches };
 
+export interface PreviewOptions extends Pick<MergeTerms, 'rows' | 'resolver' | 'db_name' | 'script'> {
+  /** If true, the merge runs on no restricted rows, even if the caller may read them. */
+  readonly avoidsRestricted?: boolean | undefined;
+}
+
 export interface Previewed {
   readonly merge: BranchMerge;
   readonly triedOn: RequestPreview['tried_on'];
@@ -35,7 +40,7 @@ export async function previewRequest(
   parts: PreviewParts,
   access: Access,
   pair: MergedPair,
-  options: Pick<MergeTerms, 'rows' | 'resolver' | 'db_name' | 'script'>,
+  { avoidsRestricted = false, ...options }: PreviewOptions,
 ): Promise<Previewed> {
   const { source, branch } = pair;
   const terms = { ...options, preview: true, isReviewed: true };
@@ -45,7 +50,7 @@ export async function previewRequest(
   // Prefer the masked branch even for a maintainer, whose key may be in the hands of a coding agent.
   const masked = isSchemaOnly ? maskedStandIn(parts, access, pair) : undefined;
   const copied = masked ?? branch;
-  if (access.may('branch.copy', copied)) {
+  if (access.may('branch.copy', copied) && !(avoidsRestricted && copied.restricted === 1)) {
     // Only a right that was required is checked again before the response.
     access.requireOnBranch('branch.copy', copied.project_id, copied.id);
     return { merge: await tryOn(copied), triedOn: masked === undefined ? 'target' : 'masked_branch' };

@@ -83,11 +83,26 @@ test('SQL sent through MCP cannot change a branch that the key does not own, or 
 test("MCP tools write only to the caller's own branches, even with a more privileged API key", async () => {
   await using admin = await Agent.overStdio(team.deployment.adminEnv);
   assert.match((await admin.try('run_sql', { sql: 'TABLE secrets' })).message, /restricted/);
+  for (const [tool, input] of [
+    ['get_row_history', { tableName: 'secrets', key: [1] }],
+    ['describe_commit', { commitId: '0/1' }],
+    ['bisect_history', { sql: 'true' }],
+    ['compare_database_rows', {}],
+    ['preview_merge', { targetBranchId: branchId }],
+  ] as const)
+    assert.match(
+      (await admin.try(tool, { ...input, branchId: 'main' })).message,
+      /rows of this branch are restricted/,
+      tool,
+    );
   assert.match(JSON.stringify(await admin.call('get_database_tables')), /public\.secrets/);
   assert.equal((await admin.try('run_sql', { branchId, sql: 'DROP TABLE t' })).data.error?.code, '25006');
   await admin.call('create_branch', { branchName: 'mine', schemaOnly: true });
   await admin.rows('mine', 'ALTER TABLE t ADD extra int');
-  assert.match(JSON.stringify(await admin.call('preview_merge', { branchId: 'mine' })), /ADD COLUMN/);
+  assert.match(
+    JSON.stringify(await admin.call('preview_merge', { branchId: 'mine' })),
+    /ADD COLUMN.*"tried_on":"schema"/,
+  );
 
   await using confused = await Agent.overStdio({ ...team.deployment.adminEnv, STRATA_API_KEY: '' });
   assert.equal((await confused.try('list_projects')).data.error?.code, 'INVALID_USAGE');
@@ -269,4 +284,15 @@ test('an MCP tool lists slow queries, or says how to enable their tracking', asy
   await agent.rows('slow', 'SELECT pg_sleep(0.02)');
   const listed = await agent.call('list_slow_queries', { branchId: 'slow', minExecutionTime: 15 });
   assert.match(JSON.stringify(listed), /pg_sleep/);
+});
+
+test('a key that has only listed tables over HTTP ends without a change to any password', async () => {
+  const { deployment } = team;
+  await cli(deployment, 'branches', 'create', 'staging', '--schema-only');
+  const uri = await cli(deployment, 'connection-string', 'staging');
+  const { id, key } = await createKey(deployment, '--project', 'first');
+  await using lister = await Agent.overHttp(deployment.origin, key);
+  assert.match(JSON.stringify(await lister.call('get_database_tables', { branchId: 'staging' })), /public\.secrets/);
+  await cli(deployment, 'api-keys', 'revoke', String(id), '--yes');
+  assert.equal(await cli(deployment, 'connection-string', 'staging'), uri);
 });

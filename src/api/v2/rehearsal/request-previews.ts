@@ -7,6 +7,10 @@ import type { RouteTable } from '../route.ts';
 import { flag } from '../values.ts';
 
 const rows = described({ type: 'integer', minimum: 1, maximum: 1000 } as const, 'The number of rows to list per table');
+const avoidsRestricted = described(
+  flag,
+  'Whether to use no rows of a restricted target, even if the caller may read them',
+);
 
 const requestPreview = record(
   {
@@ -25,7 +29,10 @@ export const requestPreviewRoutes = {
   'POST /projects/:project/merge_request_previews': {
     action: 'merge.request',
     summary: 'Preview what a merge request would do, without using rows that the caller may not read',
-    body: exactObject({ source_branch_id: id, branch_id: id, rows }, ['source_branch_id', 'branch_id']),
+    body: exactObject({ source_branch_id: id, branch_id: id, rows, avoid_restricted_rows: avoidsRestricted }, [
+      'source_branch_id',
+      'branch_id',
+    ]),
     response: requestPreview,
   },
   'POST /projects/:project/merge_requests/:request/preview': {

@@ -112,7 +112,13 @@ export function registerMergeRequests(api: ApiScope): void {
 /** The routes with which an author previews a request. */
 function registerPreviews({ serve, control }: ApiScope, find: (asked: Asked) => MergeRequestRow): void {
   const { branches, context } = control;
-  const preview = async (access: Access, sourceId: string, branch: BranchRow, rows: number | undefined) => {
+  const preview = async (
+    access: Access,
+    sourceId: string,
+    branch: BranchRow,
+    rows?: number,
+    avoidsRestricted?: boolean,
+  ) => {
     access.requireOnBranch('rows.read', branch.project_id, sourceId);
     const pair = { source: branches.ready(branch.project_id, sourceId), branch };
     const resolver = resolverOf(access);
@@ -121,8 +127,8 @@ function registerPreviews({ serve, control }: ApiScope, find: (asked: Asked) => 
       .find((each) => each.closed_at === null && each.source_branch_id === sourceId && each.branch_id === branch.id);
     const hasScript = request !== undefined && request.script !== null && isVisible(context.metadata, access, request);
     const { merge, triedOn } = await (hasScript
-      ? previewScript(control, access, pair, { request, resolver })
-      : previewRequest(control, access, pair, { rows, resolver }));
+      ? previewScript(control, access, pair, { request, resolver, avoidsRestricted })
+      : previewRequest(control, access, pair, { rows, resolver, avoidsRestricted }));
     const answer = mergeAnswer(control, merge, {});
     const notes = [...answer.notes, ...(hasScript ? [] : STAND_IN_NOTES[triedOn])];
     return { ...answer, notes, tried_on: triedOn, is_followed: branch.follow_method !== null };
@@ -130,7 +136,8 @@ function registerPreviews({ serve, control }: ApiScope, find: (asked: Asked) => 
 
   serve('POST /projects/:project/merge_request_previews', ({ project: { id }, body, access }) => {
     access.requireOnBranch('merge.request', id, body.branch_id);
-    return preview(access, body.source_branch_id, targetOf(control, branches.ready(id, body.branch_id)), body.rows);
+    const target = targetOf(control, branches.ready(id, body.branch_id));
+    return preview(access, body.source_branch_id, target, body.rows, body.avoid_restricted_rows);
   });
   serve('POST /projects/:project/merge_requests/:request/preview', (asked) => {
     const request = find(asked);

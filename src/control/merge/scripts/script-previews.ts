@@ -6,7 +6,7 @@ import { quoteForShell } from '../../../base/format.ts';
 import type { Access } from '../../access/access.ts';
 import type { MergedPair } from '../../branches/merge-records.ts';
 import { startLsnOf } from '../../metadata/branch-versions.ts';
-import { type Previewed, type PreviewParts, previewRequest } from '../request-previews.ts';
+import { type Previewed, type PreviewOptions, type PreviewParts, previewRequest } from '../request-previews.ts';
 import type { MergeRequestRow } from '../request-records.ts';
 import { checkScriptTarget } from './attachments.ts';
 import { leavesMaskedCopy, searchedText } from './masked-values.ts';
@@ -16,7 +16,10 @@ export async function previewScript(
   parts: PreviewParts,
   access: Access,
   pair: MergedPair,
-  { request, resolver }: { readonly request: MergeRequestRow; readonly resolver: string },
+  {
+    request,
+    ...options
+  }: { readonly request: MergeRequestRow } & Pick<PreviewOptions, 'resolver' | 'avoidsRestricted'>,
 ): Promise<Previewed> {
   const { metadata, storage } = parts.context;
   const { source, branch } = pair;
@@ -24,7 +27,7 @@ export async function previewScript(
   const { database, role, statements } = jobOf(metadata, request);
   const { appliedCount = 0 } = runOf(request) ?? {};
   const searched = leavesMaskedCopy(parts, pair)
-    ? await previewRequest(parts, access, pair, { resolver, db_name: database, script: searchedText(statements) })
+    ? await previewRequest(parts, access, pair, { ...options, db_name: database, script: searchedText(statements) })
     : undefined;
   const { conflicts = [], baseLsn = startLsnOf(source) } = searched?.merge.databases[0] ?? {};
   const name = quoteForShell(source.name);
