@@ -288,11 +288,11 @@ test('an MCP tool lists slow queries, or says how to enable their tracking', asy
 
 test('a key that has only listed tables over HTTP ends without a change to any password', async () => {
   const { deployment } = team;
-  await cli(deployment, 'branches', 'create', 'staging', '--schema-only');
-  const uri = await cli(deployment, 'connection-string', 'staging');
+  await cli(deployment, 'branches', 'create', 'shared', '--schema-only');
+  const uri = await cli(deployment, 'connection-string', 'shared');
   const { id, key } = await createKey(deployment, '--project', 'first');
   await using lister = await Agent.overHttp(deployment.origin, key);
-  assert.match(JSON.stringify(await lister.call('get_database_tables', { branchId: 'staging' })), /public\.secrets/);
+  assert.match(JSON.stringify(await lister.call('get_database_tables', { branchId: 'shared' })), /public\.secrets/);
   await cli(deployment, 'api-keys', 'revoke', String(id), '--yes');
-  assert.equal(await cli(deployment, 'connection-string', 'staging'), uri);
+  assert.equal(await cli(deployment, 'connection-string', 'shared'), uri);
 });
