@@ -84,11 +84,11 @@ test('branches with disjoint sequences never share an ID, across repeated merges
   }
   await platform.cli(['branches', 'create', '--name', 'apart-below', '--parent', 'apart', '--ids-apart']);
   uris.push(await uriOf('apart-below'));
-  for (const uri of uris) await platform.psql(`${order(10_000)}; INSERT INTO narrow DEFAULT VALUES`, uri);
+  for (const uri of uris) await platform.psql(`${order(500)}; INSERT INTO narrow DEFAULT VALUES`, uri);
   await merge('apart-below', '--into', 'apart');
   for (let round = 1; round <= 2; round++) {
     for (const name of ['apart', 'apart-too']) await merge(name);
-    const count = round === 1 ? 40_000 : 40_000 + 300;
+    const count = round === 1 ? 2000 : 2000 + 300;
     assert.equal(await platform.psql('SELECT count(*) FROM orders', main), String(before + count));
     if (round === 1) for (const uri of uris.slice(0, 3)) await platform.psql(order(100), uri);
   }

@@ -16,7 +16,7 @@ import {
   TOOL_MIGRATIONS,
   type ToolMigration,
 } from '../../../src/merge/testing/tool-migrations.test-data.ts';
-import { isSlowRun, rounds, slow } from '../../extent.ts';
+import { isSlowRun, rounds, scaled, slow } from '../../extent.ts';
 import { discardingSchemas, type StoredValues, storedValuesOf } from './discarded-values.ts';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
 import { TestPlatform } from '../../harness/platform.ts';
@@ -173,7 +173,7 @@ async function inBatches(
   return tally;
 }
 
-test('merging the migrations of real tools needs no superuser and reads only changed pages', async () => {
+test('merging the migrations of real tools needs no superuser and reads only changed pages', scaled(), async () => {
   const migrations = isSlowRun ? TOOL_MIGRATIONS : CONVERSIONS;
   const runAll = async (branch: string, sqlOf: (migration: ToolMigration, schema: string) => string): Promise<void> => {
     const client = await platform.connect(await branches.uri(branch));

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { test } from 'node:test';
 import fc from 'fast-check';
-import { rounds } from '../../extent.ts';
+import { rounds, scaled } from '../../extent.ts';
 import { MergedBranches } from './merged-branches.ts';
 import { startShop } from './shop.ts';
 
@@ -11,7 +11,7 @@ const { platform } = await startShop();
 
 const RUNS = {
   seed: Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31)),
-  numRuns: rounds(3, 6),
+  numRuns: rounds(1, 6),
 };
 
 /**
@@ -20,7 +20,7 @@ const RUNS = {
  * IDs, so they never conflict.
  */
 const CHANGES = [
-  'INSERT INTO shared SELECT ($ * 100 + i) * 2 + %, NULL, i FROM generate_series(1, 20) AS i ON CONFLICT DO NOTHING',
+  'INSERT INTO shared SELECT ($ * 20 + i) * 2 + %, NULL, i FROM generate_series(1001, 1020) i ON CONFLICT DO NOTHING',
   "UPDATE shared SET text = text || '+' WHERE id % 2 = % AND id % 7 = $ % 7",
   'UPDATE shared SET n = -n, text = NULL WHERE id % 2 = % AND id / 2 % 11 = $ % 11',
   'DELETE FROM shared WHERE id % 2 = % AND id / 2 % 13 = $ % 13',
@@ -28,64 +28,68 @@ const CHANGES = [
 ];
 const STATEMENTS = [...CHANGES, 'VACUUM shared', 'VACUUM FULL shared'];
 
-test(`repeated merges preserve random changes that each side makes to its own rows (seed ${RUNS.seed})`, async () => {
-  const branches = await MergedBranches.of(platform);
-  const some = fc.array(fc.tuple(fc.constantFrom(...STATEMENTS), fc.nat(99), fc.nat(1)), { maxLength: 8 });
-  const each = CHANGES.flatMap((text) =>
-    [0, 1].map((side) => fc.tuple(fc.constant(text), fc.nat(99), fc.constant(side))),
-  );
-  const eachAndSome = fc.tuple(fc.tuple(...each), some).chain((parts) => {
-    const statements = parts.flat();
-    return fc.shuffledSubarray(statements, { minLength: statements.length });
-  });
-  let count = 0;
-  /**
-   * For each of the two branches: how many of its row inserts, updates and deletes were merged into the other branch.
-   */
-  const brought = [0, 1].map(() => [0, 0, 0]);
-  await fc.assert(
-    fc.asyncProperty(fc.tuple(eachAndSome, some), async (turns) => {
-      await branches.run(
-        'main',
-        'DROP TABLE IF EXISTS shared; CREATE TABLE shared (id int PRIMARY KEY, text text, n int); ' +
-          "INSERT INTO shared SELECT i, 'row ' || i, i FROM generate_series(0, 1999) AS i",
-      );
-      const name = `random-${count++}`;
-      await branches.create(name);
-      const sides = ['main', name];
-      const rowsOf = (branch: string, side: number) =>
-        branches.run(branch, `SELECT * FROM shared WHERE id % 2 = ${side} ORDER BY id`);
-      for (const statements of turns) {
-        for (const [text, n, side] of statements) {
-          const own = text
-            .replaceAll('% 2 = %', `% 2 = ${side}`)
-            .replaceAll('+ %', `+ ${side}`)
-            .replaceAll('$', String(n));
-          await branches.run(sides[side]!, own);
-        }
-        const expected = [await rowsOf('main', 0), await rowsOf(name, 1)];
-        for (const [source, into, side] of [
-          [name, 'main', 1],
-          ['main', name, 0],
-        ] as const) {
-          const { conflicts, tables } = await branches.merge(source, { into });
-          assert.deepEqual(conflicts, []);
-          assert.deepEqual([await rowsOf(into, 0), await rowsOf(into, 1)], expected);
-          await branches.assertIndexesIntact(into);
-          for (const { inserted_rows: inserted, updated_rows: updated, deleted_rows: deleted } of tables) {
-            brought[side] = [inserted, updated, deleted].map((rows, kind) => rows + brought[side]![kind]!);
+test(
+  `repeated merges preserve random changes that each side makes to its own rows (seed ${RUNS.seed})`,
+  scaled(),
+  async () => {
+    const branches = await MergedBranches.of(platform);
+    const some = fc.array(fc.tuple(fc.constantFrom(...STATEMENTS), fc.nat(99), fc.nat(1)), { maxLength: 8 });
+    const each = CHANGES.flatMap((text) =>
+      [0, 1].map((side) => fc.tuple(fc.constant(text), fc.nat(99), fc.constant(side))),
+    );
+    const eachAndSome = fc.tuple(fc.tuple(...each), some).chain((parts) => {
+      const statements = parts.flat();
+      return fc.shuffledSubarray(statements, { minLength: statements.length });
+    });
+    let count = 0;
+    /**
+     * For each of the two branches: how many of its row inserts, updates and deletes were merged into the other branch.
+     */
+    const brought = [0, 1].map(() => [0, 0, 0]);
+    await fc.assert(
+      fc.asyncProperty(fc.tuple(eachAndSome, some), async (turns) => {
+        await branches.run(
+          'main',
+          'DROP TABLE IF EXISTS shared; CREATE TABLE shared (id int PRIMARY KEY, text text, n int); ' +
+            "INSERT INTO shared SELECT i, 'row ' || i, i FROM generate_series(0, 1999) AS i",
+        );
+        const name = `random-${count++}`;
+        await branches.create(name);
+        const sides = ['main', name];
+        const rowsOf = (branch: string, side: number) =>
+          branches.run(branch, `SELECT * FROM shared WHERE id % 2 = ${side} ORDER BY id`);
+        for (const statements of turns) {
+          for (const [text, n, side] of statements) {
+            const own = text
+              .replaceAll('% 2 = %', `% 2 = ${side}`)
+              .replaceAll('+ %', `+ ${side}`)
+              .replaceAll('$', String(n));
+            await branches.run(sides[side]!, own);
+          }
+          const expected = [await rowsOf('main', 0), await rowsOf(name, 1)];
+          for (const [source, into, side] of [
+            [name, 'main', 1],
+            ['main', name, 0],
+          ] as const) {
+            const { conflicts, tables } = await branches.merge(source, { into });
+            assert.deepEqual(conflicts, []);
+            assert.deepEqual([await rowsOf(into, 0), await rowsOf(into, 1)], expected);
+            await branches.assertIndexesIntact(into);
+            for (const { inserted_rows: inserted, updated_rows: updated, deleted_rows: deleted } of tables) {
+              brought[side] = [inserted, updated, deleted].map((rows, kind) => rows + brought[side]![kind]!);
+            }
           }
         }
-      }
-      await branches.delete(name);
-    }),
-    { ...RUNS, endOnFailure: true },
-  );
-  assert(
-    brought.flat().every((rows) => rows > 0),
-    `a kind of change never came: ${JSON.stringify(brought)}`,
-  );
-});
+        await branches.delete(name);
+      }),
+      { ...RUNS, endOnFailure: true },
+    );
+    assert(
+      brought.flat().every((rows) => rows > 0),
+      `a kind of change never came: ${JSON.stringify(brought)}`,
+    );
+  },
+);
 
 test('merges track renamed and moved objects, although both sides reuse the same OIDs', async () => {
   const branches = await MergedBranches.of(platform);

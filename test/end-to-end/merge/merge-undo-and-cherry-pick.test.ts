@@ -1,6 +1,7 @@
 /** Tests undoing a merge, resolving conflicts one by one, and cherry-picking rows. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { MergeAnswer } from '../../../src/api/v2/merges.ts';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
 import { counts, kinds, startShop } from './shop.ts';
@@ -22,8 +23,10 @@ test('undoing a merge reverts its rows and schema changes, and preserves later w
   // Other clients commit continuously during the merge.
   let isMerged = false;
   const others = (async () => {
+    const client = await platform.connect(main);
     let count = 0;
-    for (; !isMerged; count++) await platform.psql('UPDATE aside SET n = n + 1', main);
+    for (; !isMerged; count++) await client.query('UPDATE aside SET n = n + 1').then(() => sleep(10));
+    await client.end();
     return count;
   })();
   await merge('fifth');
@@ -83,11 +86,11 @@ test('conflicts are resolved one by one, and a resolution expires if the cell ch
     platform.cli(['branches', 'merge', 'sixth', '--settle', `${third}=ours`]),
     /1 conflict: nothing was merged/,
   );
-  const [left] = (await merge('sixth', '--preview')).conflicts;
   // A cherry-pick must leave the stored conflict resolutions in place for the later full merge.
   await platform.psql('UPDATE orders SET total = 8 WHERE id = 8', sixth);
   await platform.cli(['branches', 'pick', 'sixth', '--table', 'orders']);
-  assert.equal((await merge('sixth', '--preview')).conflicts.length, 1);
+  const [left, ...others] = (await merge('sixth', '--preview')).conflicts;
+  assert.deepEqual([left!.key, others], [{ id: '200' }, []]);
   await merge('sixth', '--settle', `${left!.id}=theirs`, '--ours');
   const shown = 'SELECT name FROM customers WHERE id IN (200, 201, 202) ORDER BY id';
   assert.equal(await platform.psql(shown, main), 'theirs\nboth\nours');
