@@ -13,6 +13,8 @@ export class Developer {
   /** The working directory of commands. */
   directory = join(this.home, 'my shop');
   readonly env: NodeJS.ProcessEnv;
+  /** If true, `strata` runs a command in the test's process, unless it installs the hook or runs a program. */
+  runsInProcess = false;
   readonly #prefix: readonly string[];
 
   private constructor(prefix: readonly string[]) {
@@ -44,7 +46,23 @@ export class Developer {
   }
 
   strata(...args: string[]): Promise<CommandResult> {
-    return this.run(executable, ...args);
+    const needsProcess = args.includes('--install-hook') || args.includes('--');
+    return this.runsInProcess && !needsProcess ? this.#runInProcess(args) : this.run(executable, ...args);
+  }
+
+  async #runInProcess(args: readonly string[]): Promise<CommandResult> {
+    const { runCommandLine } = await import('../../src/command-line.ts');
+    const result = { stdout: '', stderr: '' };
+    const code = await runCommandLine(args, {
+      print: (text) => (result.stdout += `${text}\n`),
+      printError: (text) => (result.stderr += `${text}\n`),
+      environment: this.env,
+      directory: this.directory,
+      now: Date.now,
+      runProgram: (name) => Promise.reject(new Error(`the command runs ${name}, so it needs its own process`)),
+    });
+    if (code === 0) return result;
+    throw Object.assign(new Error(`Command failed: strata ${args.join(' ')}\n${result.stderr}`), { code, ...result });
   }
 
   git(...args: string[]): Promise<CommandResult> {
@@ -88,4 +106,23 @@ export async function invite(
   const root = new X509Certificate(readFileSync(join(platform.dataDir, 'tls/cert.pem')));
   const code = new URLSearchParams(link.hash.slice(1)).get('invitation')!;
   return `${origin}/#invitation=${code}&ca=${root.fingerprint256}`;
+}
+
+/** Returns a new member of the only project, who has logged in. Their commands run in the test's process. */
+export async function logIn(platform: TestPlatform, name: string, role = 'developer'): Promise<Developer> {
+  const { projects } = (await platform.api('GET', '/projects')).body as { projects: [{ id: string }] };
+  const { body } = await platform.api('POST', `/projects/${projects[0].id}/members`, { name, role });
+  const { path } = (body as { invitation: { path: string } }).invitation;
+  const person = await Developer.create();
+  person.runsInProcess = true;
+  await person.strata('login', `http://127.0.0.1:${platform.httpPort}${path}`);
+  return person;
+}
+
+/** Returns a person who uses an API key instead of a login. Their commands run in the test's process. */
+export async function withKey(platform: TestPlatform, key: string): Promise<Developer> {
+  const person = await Developer.create();
+  person.runsInProcess = true;
+  Object.assign(person.env, { STRATA_API_URL: `http://127.0.0.1:${platform.httpPort}`, STRATA_API_KEY: key });
+  return person;
 }

@@ -27,6 +27,22 @@ test('point-in-time endpoints are limited in number, and idle ones make room for
   assert.notEqual((await look(0)).endpointId, first.endpointId);
 });
 
+test('other branches cannot use up the point-in-time endpoints of production', async () => {
+  await using world = new World();
+  const main = await world.control.projects.create({});
+  await world.control.operations.idle();
+  const dev = await world.control.branches.create(main.project, { name: 'dev' }, [{ type: 'read_write' }]);
+  for (const { branch } of [main, dev]) world.storage.timelines.get(branch.timeline_id)!.head = TEMPLATE_LSN + 100;
+  const look = (endpointId: string, offset: number) => {
+    const at = { lsn: formatLsn(TEMPLATE_LSN + offset) };
+    const request = { endpointId, serverAddress: '127.0.0.1', clientAddress: '127.0.0.1', at };
+    return world.control.wake(request, new AbortController().signal);
+  };
+  for (let offset = 50; offset < 60; offset++) await look(dev.endpoints[0]!.id, offset);
+  await assert.rejects(look(dev.endpoints[0]!.id, 60), fails('unavailable', 'too many point-in-time connections'));
+  await look(main.endpoint.id, 60);
+});
+
 test('point-in-time endpoints count towards the limit of queued wakes, unless they are running', async () => {
   process.env['STRATA_QUEUE_LIMIT'] = '1';
   await using world = new World();

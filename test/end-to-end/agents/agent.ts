@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { Client, StreamableHTTPClientTransport } from '@modelcontextprotocol/client';
 import { StdioClientTransport } from '@modelcontextprotocol/client/stdio';
+import type { Branch } from '../../../src/api/v2/branches.ts';
 import type { ServerMessage, StatementResult } from '../../../src/mcp/sql-output.ts';
 import { executable } from '../../harness/cli.ts';
 import { cli, type Deployment, startDeployment } from '../platform/deployment.ts';
@@ -102,9 +103,15 @@ export async function startTeam(schema: string): Promise<Team> {
   await deployment.psql(`CREATE TABLE secrets AS SELECT '${SECRET}' AS secret`);
   await cli(deployment, 'branches', 'restrict', 'main', '--keep-open');
   const stagingUri = (await cli(deployment, 'connection-string', 'staging')).trim();
-  return { deployment, stagingUri, key: (await createKey(deployment, '--sandbox', 'staging')).key };
+  return { deployment, stagingUri, key: (await createKey(deployment, 'staging')).key };
 }
 
-export async function createKey(deployment: Deployment, ...args: string[]): Promise<{ id: number; key: string }> {
-  return JSON.parse(await cli(deployment, 'api-keys', 'create', 'agent', ...args, '--output', 'json'));
+/** Creates a sandbox key whose branches are made from `base`. */
+export async function createKey(deployment: Deployment, base: string): Promise<{ id: number; key: string }> {
+  const branches = JSON.parse(await cli(deployment, 'branches', 'list', '--output', 'json')) as Branch[];
+  const { id, project_id: projectId } = branches.find(({ name }) => name === base)!;
+  const request = { key_name: 'agent', project_id: projectId, sandbox: { branch_id: id } };
+  const { status, body } = await deployment.api('POST', '/api_keys', request);
+  assert(status < 300, JSON.stringify(body));
+  return body as { id: number; key: string };
 }

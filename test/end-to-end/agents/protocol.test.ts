@@ -7,6 +7,7 @@ import type { AddressInfo } from 'node:net';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { promisify } from 'node:util';
+import { isSlowRun, scaled } from '../../extent.ts';
 import { isAlive, waitUntil } from '../../harness/platform.ts';
 import { cli, send } from '../platform/deployment.ts';
 import { Agent, createKey, startTeam, type Team } from './agent.ts';
@@ -17,11 +18,8 @@ const CONFORMANCE = join(import.meta.dirname, '../../node_modules/@modelcontextp
  * that Strata's server does not declare.
  */
 const SCENARIOS = [
-  'server-initialize',
-  'ping',
-  'tools-list',
-  'server-sse-multiple-streams',
   'dns-rebinding-protection',
+  ...(isSlowRun ? ['server-initialize', 'ping', 'tools-list', 'server-sse-multiple-streams'] : []),
 ];
 const SLEEP = { branchId: 'work', sql: 'SELECT pg_sleep(600)', timeoutSeconds: 600 };
 
@@ -45,7 +43,7 @@ function post(headers: Record<string, string>, body = '{"jsonrpc":"2.0","id":1,"
   return fetch(`${team.deployment.origin}/mcp`, { method: 'POST', headers: { ...common, ...headers }, body });
 }
 
-test('the scenarios of the official MCP conformance suite pass', async () => {
+test('the scenarios of the official MCP conformance suite pass', scaled(), async () => {
   // The conformance suite cannot send an API key, so a relay adds one.
   await using relay = createServer((incoming, response) => {
     const headers = { ...incoming.headers, authorization: `Bearer ${team.key}` };
@@ -136,26 +134,26 @@ test('when its client disconnects, the MCP server deletes its temporary branch a
 const ENDED = /^(UNAUTHORIZED|57P01)$/;
 
 test('concurrent MCP calls per API key are limited, and end when the key is revoked', async () => {
-  const { id, key } = await createKey(team.deployment, '--sandbox', 'staging');
+  const { id, key } = await createKey(team.deployment, 'staging');
   await using agent = await Agent.overHttp(team.deployment.origin, key);
   await agent.call('create_branch', { branchName: 'revoked' });
   const { uri } = await agent.call<{ uri: string }>('get_connection_string', { branchId: 'revoked' });
   const calls = Array.from({ length: 16 }, () => agent.try('run_sql', { ...SLEEP, branchId: 'revoked' }));
   await untilSleeping(16, uri);
   assert.equal((await agent.try('list_projects')).data.error?.code, 'TOO_MANY_REQUESTS');
-  await cli(team.deployment, 'api-keys', 'revoke', '--yes', String(id));
+  assert.equal((await team.deployment.api('DELETE', `/api_keys/${id}`)).status, 200);
   for (const { data } of await Promise.all(calls)) assert.match(String(data.error?.code), ENDED);
   await untilSleeping(0, (await cli(team.deployment, 'connection-string', 'revoked')).trim());
 });
 
 test('over stdio, a running statement is cancelled when the key is revoked', async () => {
-  const { id, key } = await createKey(team.deployment, '--sandbox', 'staging');
+  const { id, key } = await createKey(team.deployment, 'staging');
   await using agent = await Agent.over('stdio', { ...team, key });
   await agent.call('create_branch', { branchName: 'piped' });
   const { uri } = await agent.call<{ uri: string }>('get_connection_string', { branchId: 'piped' });
   const call = agent.try('run_sql', { ...SLEEP, branchId: 'piped' });
   await untilSleeping(1, uri);
-  await cli(team.deployment, 'api-keys', 'revoke', '--yes', String(id));
+  assert.equal((await team.deployment.api('DELETE', `/api_keys/${id}`)).status, 200);
   assert.match(String((await call).data.error?.code), ENDED);
   await untilSleeping(0, (await cli(team.deployment, 'connection-string', 'piped')).trim());
 });

@@ -43,6 +43,12 @@ async function sandbox(name: string, ...options: string[]) {
   return { id, key, call, branch, used };
 }
 
+/** Sets a key's storage quota. 0 removes it. */
+async function limitStorage(keyId: number, sizeMb: number): Promise<void> {
+  const { status } = await platform.api('PATCH', `/api_keys/${keyId}/quota`, { quota: { storage_bytes: sizeMb * MB } });
+  assert.equal(status, 200);
+}
+
 function untilWritable(uri: string): Promise<void> {
   const isWritable = () =>
     platform.psql('INSERT INTO t VALUES (2)', uri).then(
@@ -121,7 +127,6 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
 
   test('at the storage quota, statements that evade the check of writes stop after an allowance of WAL', async () => {
     const { id, call, branch } = await sandbox('allowance');
-    const limit = (size: string) => cli(platform, 'quotas', 'set', '--key', String(id), '--max-storage', size);
     const full = { code: '53100', message: /has reached its storage quota/ };
     const { path, uri } = await branch();
     const run = (sql: string) => platform.psql(sql, uri);
@@ -136,9 +141,9 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
       logging(70),
     ];
     for (const sql of endless) {
-      await limit('none');
+      await limitStorage(id, 0);
       await run('INSERT INTO t VALUES (2)');
-      await limit('1MB');
+      await limitStorage(id, 1);
       await waitUntil(() => run('DELETE FROM t').then(() => false, Boolean), 'the quota applies');
       const start = await walBytes();
       await assert.rejects(run(sql), full, sql);
@@ -163,7 +168,7 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
     await platform.psql(`INSERT INTO big ${ROWS}; INSERT INTO big ${ROWS}; CREATE SEQUENCE s`, uri);
     const client = await platform.connect(uri);
     await client.query('BEGIN');
-    await cli(platform, 'quotas', 'set', '--key', String(id), '--max-storage', '1MB');
+    await limitStorage(id, 1);
     await waitUntil(() => platform.psql('DELETE FROM t', uri).then(() => false, Boolean), 'the quota applies');
     const write = client.query(logging(70));
     await assert.rejects(write, { code: '53100' });
@@ -191,7 +196,6 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
 
   test('a subscription stops at the quota, and later catches up exactly', { skip: noSubscriptions }, async () => {
     const { id, branch } = await sandbox('subscriber', '--max-storage', '5MB');
-    const limit = (size: string) => cli(platform, 'quotas', 'set', '--key', String(id), '--max-storage', size);
     const { path, uri } = await branch();
     await platform.api('PUT', `${path}/outbound_connections`);
     const run = (sql: string) => platform.psql(sql, uri);
@@ -206,11 +210,11 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
     await sleep(6000); // Postgres restarts the worker after five seconds.
     assert.equal(await count(), 8000);
     assert(Number(await run(`SELECT pg_current_wal_insert_lsn() - '${start}'`)) < MB / 4);
-    await limit('none');
+    await cli(platform, 'quotas', 'set', '--key', String(id), '--max-storage', 'none');
     await waitUntil(async () => (await count()) >= 13_001, 'the subscription has caught up');
     assert.equal(await count(), 13_001);
 
-    await limit('5MB');
+    await limitStorage(id, 5);
     await waitUntil(() => run('DELETE FROM t WHERE false').then(() => false, Boolean), 'the quota applies again');
     for (const sql of ['ALTER SUBSCRIPTION s DISABLE', 'DROP SUBSCRIPTION s']) await run(sql);
   });
@@ -223,7 +227,7 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
       CREATE SCHEMA s; CREATE FUNCTION f() RETURNS int RETURN 1; CREATE TYPE e AS ENUM (); CREATE INDEX i ON t (n);
       INSERT INTO big ${ROWS}; INSERT INTO big ${ROWS}`);
     await run('CREATE DATABASE d');
-    await cli(platform, 'quotas', 'set', '--key', String(id), '--max-storage', '1MB');
+    await limitStorage(id, 1);
     await waitUntil(() => run('DELETE FROM t').then(() => false, Boolean), 'the quota applies');
     const objects = ['PUBLICATION p', 'OWNED BY r', 'ROLE r', 'EXTENSION dblink', 'SCHEMA s', 'FUNCTION f', 'TYPE e'];
     for (const object of [...objects, 'INDEX CONCURRENTLY i', 'DATABASE d']) await run(`DROP ${object}`);

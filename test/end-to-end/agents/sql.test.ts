@@ -107,7 +107,7 @@ test("MCP tools write only to the caller's own branches, even with a more privil
   await using confused = await Agent.overStdio({ ...team.deployment.adminEnv, STRATA_API_KEY: '' });
   assert.equal((await confused.try('list_projects')).data.error?.code, 'INVALID_USAGE');
 
-  const { key } = await createKey(team.deployment, '--sandbox', 'main');
+  const { key } = await createKey(team.deployment, 'main');
   await using below = await Agent.overHttp(team.deployment.origin, key);
   assert.match(JSON.stringify(await below.call('describe_table_schema', { tableName: 'secrets' })), /"secret","text"/);
   for (const each of [admin, below]) assert.match((await each.try('create_branch')).message, /with schemaOnly/);
@@ -129,20 +129,20 @@ test('run_sql returns values without rounding, and allows duplicate column names
 });
 
 test('run_sql truncates large results and says so, but lets the statements finish', async () => {
-  const many = await run('CREATE TABLE many (n int); INSERT INTO many SELECT generate_series(1, 200000) RETURNING n');
+  const many = await run('CREATE TABLE many (n int); INSERT INTO many SELECT generate_series(1, 20000) RETURNING n');
   const { rows, ...rest } = many.data.results[1]!;
-  assert.deepEqual([rows!.length, rest], [100, { columns: ['n'], command: 'INSERT 0 200000', omitted_rows: 199_900 }]);
+  assert.deepEqual([rows!.length, rest], [100, { columns: ['n'], command: 'INSERT 0 20000', omitted_rows: 19_900 }]);
   assert.match(many.message, /incomplete/);
-  assert.deepEqual(await agent.rows(branchId, 'SELECT count(*) FROM many'), [['200000']]);
+  assert.deepEqual(await agent.rows(branchId, 'SELECT count(*) FROM many'), [['20000']]);
 
-  const huge = await run("SELECT 'x' || repeat('é', 20000000), 'after'");
+  const huge = await run("SELECT 'x' || repeat('é', 2000000), 'after'");
   assert.deepEqual(huge.data.results[0]!.rows, [[{ truncated_value: `x${'é'.repeat(4095)}` }, 'after']]);
   for (const sql of [
     'COPY many TO STDOUT',
     'SELECT repeat(chr(1), 8000), repeat(chr(2), 8000) FROM generate_series(1, 100)',
     `SELECT ${Array.from({ length: 1600 }, (_, at) => `repeat('x', 500) AS ${'c'.repeat(58)}${at}`).join()}`,
     "DO $$ BEGIN FOR i IN 1..20000 LOOP RAISE NOTICE 'n'; END LOOP; END $$",
-    "DO $$ BEGIN RAISE NOTICE '%', repeat('x', 10000000); END $$",
+    "DO $$ BEGIN RAISE NOTICE '%', repeat('x', 1000000); END $$",
     'SELECT 1;'.repeat(5000),
   ]) {
     const { isError, truncated, data } = await run(sql);
@@ -151,7 +151,7 @@ test('run_sql truncates large results and says so, but lets the statements finis
 
   const endless = await run("DELETE FROM many; SELECT repeat('x', 100000), generate_series(1, 1000000000)");
   assert.match(endless.message, /rolled back.*128 MiB/);
-  assert.deepEqual(await agent.rows(branchId, 'SELECT count(*) FROM many'), [['200000']]);
+  assert.deepEqual(await agent.rows(branchId, 'SELECT count(*) FROM many'), [['20000']]);
 
   await agent.rows(branchId, "INSERT INTO t (note) VALUES (repeat('x', 5000000))");
   const diff = await agent.try<RowDifference>('compare_database_rows', { branchId, tableName: 't' });

@@ -8,7 +8,7 @@ import type { Client } from 'pg';
 import { isBaseOpen } from '../../../src/compute/pgdata/base-files.ts';
 import { readLending } from '../../../src/compute/pgdata/page-map.ts';
 import { BLOCK_SIZE } from '../../../src/postgres/page-size.ts';
-import { rounds } from '../../extent.ts';
+import { isSlowRun, rounds, scaled } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { randomFrom } from '../pool/random-pipelines.ts';
 import { valueOf } from './tree-checks.ts';
@@ -16,6 +16,7 @@ import { type Endpoint, TreePlatform } from './tree-platform.ts';
 import { LENDER_FATES, RandomTree } from './tree-steps.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
+const FATES = isSlowRun ? LENDER_FATES : (['keeps writing', 'evicts pages', 'is killed'] as const);
 const ROWS = 20_000;
 const BY_INDEX = 'SET LOCAL enable_seqscan = off; SET LOCAL enable_bitmapscan = off;';
 
@@ -243,12 +244,12 @@ test("a deleted branch's base is removed once a later one exists, and a suspende
   assert(isBaseOpen(newest.base));
 });
 
-test('random branches that borrow pages equal computes that fetch them, whatever their parents do', async (context) => {
+test('random branches that borrow pages equal computes that fetch them', scaled(), async (context) => {
   context.diagnostic(`STRATA_TEST_SEED=${SEED}`);
   const tree = new RandomTree(world, randomFrom(SEED));
   try {
     await tree.begin();
-    for (let round = 0; round < rounds(1, 4); round++) for (const fate of LENDER_FATES) await tree.borrow(fate);
+    for (let round = 0; round < rounds(1, 4); round++) for (const fate of FATES) await tree.borrow(fate);
   } catch (error) {
     context.diagnostic(tree.history.slice(-150).join('\n'));
     throw error;

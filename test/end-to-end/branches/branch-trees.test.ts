@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import type { Client } from 'pg';
-import { rounds } from '../../extent.ts';
+import { rounds, scaled } from '../../extent.ts';
 import { type TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { randomFrom } from '../pool/random-pipelines.ts';
 import { TreePlatform } from './tree-platform.ts';
@@ -73,7 +73,7 @@ test('a branch reads unvacuumed tables without dirtying pages, and hides uncommi
   await platform.cli(['branches', 'delete', '--yes', 'reader', '--now']);
 });
 
-test('randomly created branches have the expected rows, with and without shared caches', async (context) => {
+test('randomly created branches have the expected rows, with and without shared caches', scaled(), async (context) => {
   context.diagnostic(`STRATA_TEST_SEED=${SEED}`);
   const tree = new RandomTree(world, randomFrom(SEED));
   try {

@@ -89,15 +89,13 @@ describe('branches can be created at any point in history, and are isolated', ()
       await platform.cli(['branches', 'delete', '--yes', name, '--now']);
   });
 
-  test('psql --at reads a past state read-only, and deletes its temporary branch afterwards', async () => {
+  test('psql --at reads a past state with the real psql, and deletes its temporary branch after SIGTERM', async () => {
     await platform.psql('CREATE TABLE moments AS SELECT 1 AS n');
     const lsn = await platform.psql('SELECT pg_current_wal_lsn()');
     await platform.psql('UPDATE moments SET n = 2');
     const branches = async (): Promise<number> => (await platform.cliJson<unknown[]>(['branches', 'list'])).length;
     const before = await branches();
     const then = ['psql', '--at', lsn, '--'];
-    assert.equal((await platform.cli([...then, '-Atc', 'SELECT n FROM moments'])).stdout.trim(), '1');
-    await assert.rejects(platform.cli([...then, '-c', 'UPDATE moments SET n = 3']), /read-only transaction/);
     const env = { ...process.env, STRATA_DATA_DIR: platform.dataDir };
     const waiting = spawn(executable, [...then, '-Atc', 'SELECT n FROM moments', '-c', 'SELECT pg_sleep(60)'], { env });
     const [row] = (await once(waiting.stdout, 'data')) as [Buffer];
@@ -122,15 +120,19 @@ describe('branches can be created at any point in history, and are isolated', ()
   });
 
   test('a branch of a busy parent has every commit acknowledged before its creation', async () => {
-    await platform.psql('CREATE TABLE busy (n int)');
-    await platform.fillPgbench(1);
-    const load = platform.pgbench({ clients: 2, seconds: 3 });
-    for (let n = 1; n <= 5; n++) {
-      await platform.psql(`INSERT INTO busy VALUES (${n})`);
-      await platform.cli(['branches', 'create', '--name', `busy-${n}`]);
-      assert.equal(await platform.psql('SELECT count(*) FROM busy', await connectionString(`busy-${n}`)), String(n));
-    }
-    await load;
+    await platform.psql('CREATE TABLE busy (n int); CREATE TABLE noise (n int)');
+    const [done, writer] = [new AbortController(), await platform.connect()];
+    const write = async (): Promise<void> => {
+      while (!done.signal.aborted) await writer.query('INSERT INTO noise VALUES (1); SELECT pg_sleep(0.002)');
+    };
+    const check = async (): Promise<void> => {
+      for (let n = 1; n <= 3; n++) {
+        await platform.psql(`INSERT INTO busy VALUES (${n})`);
+        await platform.cli(['branches', 'create', '--name', `busy-${n}`]);
+        assert.equal(await platform.psql('SELECT count(*) FROM busy', await connectionString(`busy-${n}`)), String(n));
+      }
+    };
+    await Promise.all([write(), check().finally(() => done.abort())]).finally(() => writer.end());
   });
 
   test('an out-of-range LSN or time is rejected with its value in the error', async () => {

@@ -5,18 +5,13 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { noGit } from '../../clients/programs.ts';
 import { executable } from '../../harness/cli.ts';
-import { Developer, invite } from '../../harness/developer.ts';
+import { type Developer, logIn } from '../../harness/developer.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const HOOK = '.git/hooks/post-checkout';
 
 describe('the git hook of strata dev', { skip: noGit }, () => {
   let platform: TestPlatform;
-  const loggedIn = async (name: string): Promise<Developer> => {
-    const person = await Developer.create();
-    await person.strata('login', await invite(platform, name));
-    return person;
-  };
   const pointsTo = (person: Developer, branch: string, file = '.env'): Promise<void> =>
     waitUntil(async () => {
       const { stdout } = await platform.cli(['connection-string', branch]).catch(() => ({ stdout: '' }));
@@ -27,7 +22,7 @@ describe('the git hook of strata dev', { skip: noGit }, () => {
   after(() => platform?.destroy());
 
   test('it switches at a checkout and in a new worktree, beside a hook that exists', async () => {
-    using ada = await loggedIn('ada');
+    using ada = await logIn(platform, 'ada');
     const own = '#!/usr/bin/env bash\nset -eu\necho "$3" >> ../calls\nexit 0\n';
     ada.write(HOOK, own, 0o755);
     ada.write('app/strata.json', '{}');
@@ -48,7 +43,7 @@ describe('the git hook of strata dev', { skip: noGit }, () => {
   });
 
   test('a rebase and a bisection keep the database of their git branch', async () => {
-    using bob = await loggedIn('bob');
+    using bob = await logIn(platform, 'bob');
     await bob.git('branch', 'feature');
     for (let count = 0; count < 3; count++) await bob.commit();
     await bob.git('checkout', 'feature');
@@ -67,7 +62,7 @@ describe('the git hook of strata dev', { skip: noGit }, () => {
   });
 
   test("a hook manager's files and other programs are not edited, and the printed line works there", async () => {
-    using eva = await loggedIn('eva');
+    using eva = await logIn(platform, 'eva');
     eva.write(HOOK, '#!/usr/bin/env python3\n', 0o755);
     await assert.rejects(eva.strata('dev', '--install-hook'), /not a shell script/);
     assert.equal(eva.read(HOOK), '#!/usr/bin/env python3\n');
@@ -88,7 +83,7 @@ describe('the git hook of strata dev', { skip: noGit }, () => {
   });
 
   test('git succeeds with a warning while the platform hangs or is down, and the last checkout wins', async () => {
-    using tom = await loggedIn('tom');
+    using tom = await logIn(platform, 'tom');
     await tom.strata('dev', '--install-hook');
     process.kill(platform.pid, 'SIGSTOP');
     try {

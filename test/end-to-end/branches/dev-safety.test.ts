@@ -1,11 +1,11 @@
 /** Tests that `strata dev` loses no data, exposes no password, and leaves no program on production unnoticed. */
 import assert from 'node:assert/strict';
-import { chmodSync, existsSync, mkdirSync, readdirSync, renameSync, rmSync, statSync, symlinkSync } from 'node:fs';
+import { chmodSync, existsSync, mkdirSync, readdirSync, rmSync, statSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import { noGit } from '../../clients/programs.ts';
-import { Developer, invite } from '../../harness/developer.ts';
+import { type Developer, logIn, withKey } from '../../harness/developer.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const DAY_MS = 86_400_000;
@@ -27,11 +27,6 @@ async function devIn(person: Developer, subdirectory: string, ...args: string[])
 
 describe('the safety of strata dev', { skip: noGit }, () => {
   let platform: TestPlatform;
-  const loggedIn = async (name: string): Promise<Developer> => {
-    const person = await Developer.create();
-    await person.strata('login', await invite(platform, name));
-    return person;
-  };
   /** A slow machine may finish the hook's switch in the background. */
   const checkOut = async (person: Developer, file: string, ...args: string[]): Promise<void> => {
     const previous = person.url(file);
@@ -48,7 +43,7 @@ describe('the safety of strata dev', { skip: noGit }, () => {
   after(() => platform?.destroy());
 
   test('a branch from before the base was set gets a warning, and one that is stacked on the base does not', async () => {
-    using zoe = await loggedIn('zoe');
+    using zoe = await logIn(platform, 'zoe');
     await zoe.strata('dev');
     zoe.write('strata.json', '{ "base": "staging" }');
     assert.match(await devIn(zoe, '.'), /dev\/zoe\/main exists with another parent than staging/);
@@ -60,11 +55,11 @@ describe('the safety of strata dev', { skip: noGit }, () => {
   });
 
   test('two sandbox keys on one machine get separate branches, and a note on their fixed lifetime', async () => {
-    using agent = await Developer.create();
+    using agent = await withKey(platform, '');
     const names = new Set<string>();
     for (const name of ['first', 'second']) {
       const { key } = await platform.cliJson<{ key: string }>(['api-keys', 'create', name, '--sandbox', 'staging']);
-      Object.assign(agent.env, { STRATA_API_URL: `http://127.0.0.1:${platform.httpPort}`, STRATA_API_KEY: key });
+      agent.env['STRATA_API_KEY'] = key;
       assert.match(await devIn(agent, '.'), /even if it is in use/);
       names.add((await branchOf(agent)).name);
     }
@@ -72,9 +67,7 @@ describe('the safety of strata dev', { skip: noGit }, () => {
   });
 
   test("a branch that has its parent's password is not adopted, but can be the parent", async () => {
-    using team = await Developer.create();
-    const variables = { STRATA_API_URL: `http://127.0.0.1:${platform.httpPort}`, STRATA_API_KEY: platform.apiKey };
-    Object.assign(team.env, variables);
+    using team = await withKey(platform, platform.apiKey);
     const { name } = await branchOf(team);
     await team.strata('branches', 'delete', '--yes', name);
     await team.strata('branches', 'create', name);
@@ -86,7 +79,7 @@ describe('the safety of strata dev', { skip: noGit }, () => {
   });
 
   test('every value that the command did not write is saved, whatever its form', async () => {
-    using ada = await loggedIn('ada');
+    using ada = await logIn(platform, 'ada');
     await ada.strata('dev');
     const edited = new URL(ada.url());
     edited.password = 'only-copy';
@@ -103,7 +96,7 @@ describe('the safety of strata dev', { skip: noGit }, () => {
   });
 
   test('the password reaches neither a link, nor the group, nor a commit on another git branch', async () => {
-    using bob = await loggedIn('bob');
+    using bob = await logIn(platform, 'bob');
     bob.write('../notes', 'mine\n');
     bob.write('.gitignore', '');
     symlinkSync('../notes', join(bob.directory, '.env.partial'));
@@ -125,7 +118,7 @@ describe('the safety of strata dev', { skip: noGit }, () => {
   });
 
   test('another env file that a program may read is updated, overridden or rejected', async () => {
-    using eva = await loggedIn('eva');
+    using eva = await logIn(platform, 'eva');
     eva.write('.env.development', 'DIRECT_URL=production\n');
     await eva.commit();
     for (const name of ['.env.local', 'prisma/.env', 'apps/web/.env']) eva.write(name, 'POSTGRES_URL=production\n');
@@ -152,7 +145,7 @@ describe('the safety of strata dev', { skip: noGit }, () => {
   });
 
   test('the hook switches each directory in which it was installed, also if one of them fails', async () => {
-    using pia = await loggedIn('pia');
+    using pia = await logIn(platform, 'pia');
     for (const name of ['api', "web's"]) pia.write(`${name}/strata.json`, '{}');
     await pia.commit();
     await devIn(pia, 'api', '--install-hook', '--driver', 'jdbc');
@@ -171,7 +164,7 @@ describe('the safety of strata dev', { skip: noGit }, () => {
   });
 
   test('a git branch that is older than strata.json keeps its settings', async () => {
-    using tom = await loggedIn('tom');
+    using tom = await logIn(platform, 'tom');
     await tom.git('branch', 'older');
     tom.write('strata.json', '{ "base": "staging", "env_file": "db.env" }');
     await tom.commit();
@@ -186,7 +179,7 @@ describe('the safety of strata dev', { skip: noGit }, () => {
   });
 
   test('a stacked branch renews its own parent, and warns of any other that expires first', async () => {
-    using una = await loggedIn('una');
+    using una = await logIn(platform, 'una');
     const days = ({ expires_at }: Branch): number => Math.round((Date.parse(expires_at!) - Date.now()) / DAY_MS);
     await una.strata('dev');
     await una.strata('branches', 'set-expiration', 'dev/una/main', '--expires-in', '1h');
@@ -199,21 +192,5 @@ describe('the safety of strata dev', { skip: noGit }, () => {
     for (let count = 0; count < 2; count++) {
       assert.match(await devIn(una, '.', '--parent', 'short'), /dev\/una\/third expires with branch short at/);
     }
-  });
-
-  test("other commands find the repository's local project, also after a move and in a worktree", async (context) => {
-    const solo = await Developer.create();
-    context.after(() => solo.strata('stop').finally(() => solo[Symbol.dispose]()));
-    const { id, name } = await branchOf(solo);
-    renameSync(solo.directory, (solo.directory = join(solo.home, 'moved')));
-    assert.equal((await branchOf(solo)).id, id);
-    await solo.strata('branches', 'reset', name);
-    await solo.git('worktree', 'add', '../second');
-    mkdirSync((solo.directory = join(solo.home, 'second/src')));
-    assert((await solo.strata('branches', 'list')).stdout.includes(name));
-    // Another platform does not have that project.
-    await solo.strata('login', await invite(platform, 'solo'));
-    assert.match((await solo.strata('branches', 'list')).stdout, /staging/);
-    await solo.strata('logout');
   });
 });

@@ -1,11 +1,11 @@
 /** Tests `strata dev` with real git repositories: the mapping of branches, the env file and the local platform. */
 import assert from 'node:assert/strict';
-import { existsSync, mkdirSync, rmSync, statSync, symlinkSync } from 'node:fs';
+import { existsSync, mkdirSync, renameSync, rmSync, statSync, symlinkSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import { noGit } from '../../clients/programs.ts';
-import { Developer, invite } from '../../harness/developer.ts';
+import { Developer, invite, logIn, withKey } from '../../harness/developer.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 const DAY_MS = 86_400_000;
@@ -21,11 +21,6 @@ const dev = async (person: Developer, ...args: string[]): Promise<Result> =>
 
 describe('strata dev', { skip: noGit }, () => {
   let platform: TestPlatform;
-  const loggedIn = async (name: string, role?: string): Promise<Developer> => {
-    const person = await Developer.create();
-    await person.strata('login', await invite(platform, name, undefined, role));
-    return person;
-  };
   const nameAt = (uri: string): Promise<string> => platform.psql('SELECT name FROM branch', uri);
 
   before(async () => {
@@ -37,8 +32,8 @@ describe('strata dev', { skip: noGit }, () => {
   after(() => platform?.destroy());
 
   test("each git branch of each person has its own database, and git's main is not production", async () => {
-    using ada = await loggedIn('ada');
-    using bob = await loggedIn('bob');
+    using ada = await logIn(platform, 'ada');
+    using bob = await logIn(platform, 'bob');
     for (const person of [ada, bob]) person.write('strata.json', '\uFEFF{ "base": "staging" }\r\n');
     assert.equal((await dev(ada)).branch.name, 'dev/ada/main');
     await platform.psql("UPDATE branch SET name = 'ada'", ada.url());
@@ -51,7 +46,9 @@ describe('strata dev', { skip: noGit }, () => {
     assert.deepEqual(await Promise.all([ada.url(), platform.connectionString].map(nameAt)), ['ada', 'production']);
 
     await ada.git('checkout', '-b', `${'long/'.repeat(60)}name`);
+    ada.runsInProcess = false;
     const [first, second] = await Promise.all([dev(ada), dev(ada)]);
+    ada.runsInProcess = true;
     assert.equal(first.branch.id, second.branch.id);
     await ada.git('checkout', '--detach');
     assert.match((await dev(ada)).branch.name, /^dev\/ada\/detached:my shop-\w{8}$/);
@@ -63,8 +60,7 @@ describe('strata dev', { skip: noGit }, () => {
     ]);
     const ids = new Set<string>();
     for (let count = 0; count < 2; count++) {
-      using person = await Developer.create();
-      Object.assign(person.env, { STRATA_API_URL: `http://127.0.0.1:${platform.httpPort}`, STRATA_API_KEY: key });
+      using person = await withKey(platform, key);
       const { branch } = await dev(person);
       assert.equal((await dev(person)).branch.id, branch.id);
       assert(Date.parse(branch.expires_at!) <= Date.now() + DAY_MS);
@@ -75,7 +71,7 @@ describe('strata dev', { skip: noGit }, () => {
   });
 
   test("a branch that is another person's, or has become production, is not used", async () => {
-    using maria = await loggedIn('maria', 'maintainer');
+    using maria = await logIn(platform, 'maria', 'maintainer');
     await platform.cli(['branches', 'create', 'dev/maria/main']);
     await assert.rejects(dev(maria), /dev\/maria\/main belongs to an admin/);
     await maria.git('checkout', '-b', 'next');
@@ -88,7 +84,7 @@ describe('strata dev', { skip: noGit }, () => {
   });
 
   test('each run extends the expiration, unless it was removed, and a deleted branch is created again', async () => {
-    using eva = await loggedIn('eva');
+    using eva = await logIn(platform, 'eva');
     const days = ({ branch }: Result): number => Math.round((Date.parse(branch.expires_at!) - Date.now()) / DAY_MS);
     assert.equal(days(await dev(eva)), 14);
     await eva.strata('branches', 'set-expiration', 'dev/eva/main', '--expires-in', '1h');
@@ -102,7 +98,7 @@ describe('strata dev', { skip: noGit }, () => {
   });
 
   test('a program gets the database, and its exit status is returned', async () => {
-    using pia = await loggedIn('pia');
+    using pia = await logIn(platform, 'pia');
     pia.env['DATABASE_URL'] = 'postgresql://elsewhere/';
     const script = 'console.log(process.env.DATABASE_URL); process.exit(3)';
     const failure = await pia.strata('dev', '--', process.execPath, '-e', script).catch((error: unknown) => error);
@@ -116,7 +112,7 @@ describe('strata dev', { skip: noGit }, () => {
   });
 
   test('the env file keeps its other bytes, becomes private, and its old value is saved', async () => {
-    using tom = await loggedIn('tom');
+    using tom = await logIn(platform, 'tom');
     const content = (url: string) =>
       `# café\r\nexport DATABASE_URL='${url}' # mine\r\nDIRECT_URL=${url}\r\nREDIS_URL=redis://db`;
     tom.write('.env', content('postgres://me:only-copy@db/app'), 0o644);
@@ -134,7 +130,7 @@ describe('strata dev', { skip: noGit }, () => {
   });
 
   test('the password never reaches a file that git would commit, or one outside the working tree', async () => {
-    using una = await loggedIn('una');
+    using una = await logIn(platform, 'una');
     una.write('.gitignore', '');
     una.write('.env', 'DATABASE_URL=example\n');
     una.write('apps/web [1]/strata.json', '{ "variables": ["DATABASE_URL", "DIRECT_URL"], "driver": "jdbc" }');
@@ -168,7 +164,7 @@ describe('strata dev', { skip: noGit }, () => {
     await assert.rejects(una.strata('dev'), /in the working tree of a git repository/);
   });
 
-  test('without a platform, a local one starts, with a project for each repository', async (context) => {
+  test('without a platform, a local one starts, and all commands find the project of each repository', async (context) => {
     const solo = await Developer.create();
     context.after(() => solo.strata('stop').finally(() => solo[Symbol.dispose]()));
     solo.write('strata.json', '{ "base": "safe" }');
@@ -178,8 +174,21 @@ describe('strata dev', { skip: noGit }, () => {
     await solo.strata('stop');
     assert.equal((await dev(solo)).branch.id, first.branch.id);
     assert.equal(await nameAt(url), 'solo');
+
+    solo.runsInProcess = true;
+    const { id, name, project_id: projectId } = first.branch;
+    renameSync(solo.directory, (solo.directory = join(solo.home, 'moved')));
+    assert.equal((await dev(solo)).branch.id, id);
+    await solo.strata('branches', 'reset', name);
+    await solo.git('worktree', 'add', '../second');
     await solo.git('init', '--initial-branch=main', '../other');
     solo.directory = join(solo.home, 'other');
-    assert.notEqual((await dev(solo)).branch.project_id, first.branch.project_id);
+    assert.notEqual((await dev(solo)).branch.project_id, projectId);
+    mkdirSync((solo.directory = join(solo.home, 'second/src')));
+    assert((await solo.strata('branches', 'list')).stdout.includes(name));
+    // Another platform does not have that project.
+    await solo.strata('login', await invite(platform, 'solo'));
+    assert.match((await solo.strata('branches', 'list')).stdout, /staging/);
+    await solo.strata('logout');
   });
 });

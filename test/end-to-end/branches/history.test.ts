@@ -4,22 +4,24 @@ import { after, before, test } from 'node:test';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import { branchParams } from '../../../src/api/v2/client-helpers.ts';
 import type { Bisection, CommitDifference, CommitPage, RowHistory } from '../../../src/api/v2/history/commits.ts';
-import { TestPlatform } from '../../harness/platform.ts';
+import type { TestPlatform } from '../../harness/platform.ts';
 import { Agent } from '../agents/agent.ts';
 import { failure, request } from '../follow/followed-platform.ts';
 import { historyOf, summaryOf } from './history-api.ts';
 import { TreePlatform } from './tree-platform.ts';
 
+let tree: TreePlatform;
 let platform: TestPlatform;
 let main: Branch;
 
 before(async () => {
-  platform = await TestPlatform.start();
+  tree = await TreePlatform.start();
+  ({ platform } = tree);
   [main] = await platform.cliJson<[Branch]>(['branches', 'list']);
   await platform.psql('CREATE TABLE orders (id int PRIMARY KEY, price int)');
   await platform.psql('INSERT INTO orders SELECT i, i FROM generate_series(1, 500) i');
 });
-after(() => platform?.destroy());
+after(() => tree?.destroy());
 
 /** Creates a branch. `run` commits each of its arguments separately. */
 async function branch(name: string, parent = main, fields: object = {}) {
@@ -432,21 +434,19 @@ test('an agent finds its own mistake', async () => {
   assert.match(tooMany.data.error!.message!, /specify the values of id/);
 });
 
-test('a transaction that began before the retained history is named, and its deletions are found', async (t) => {
-  const tree = await TreePlatform.start();
-  t.after(() => tree.destroy());
-  const [row] = await tree.platform.cliJson<[Branch]>(['branches', 'list']);
-  const history = historyOf(tree.platform, branchParams(row));
-  await tree.platform.psql('CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)');
-  const client = await tree.platform.connect();
+// This test comes last, because it deletes the history.
+test('a transaction that began before the retained history is named, and its deletions are found', async () => {
+  const history = historyOf(platform, branchParams(main));
+  await platform.psql('CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)');
+  const client = await platform.connect();
   await client.query('BEGIN; DELETE FROM t');
-  await tree.platform.psql('INSERT INTO t VALUES (2)');
+  await platform.psql('INSERT INTO t VALUES (2)');
   await tree.collectGarbage();
   await client.query('COMMIT').finally(() => client.end());
-  await tree.platform.psql('INSERT INTO t VALUES (3)');
+  await platform.psql('INSERT INTO t VALUES (3)');
   const deleted = await history.row('t', '1');
   assert.deepEqual(changesOf(deleted, 'id'), ['delete', 'earlier 1']);
   assert.deepEqual(changesOf(await history.row('t', '3'), 'id'), ['insert 3']);
-  const { stdout } = await tree.platform.cli(['history']);
+  const { stdout } = await platform.cli(['history']);
   assert.match(stdout, new RegExp(`began before the retained history: check .*${deleted.versions[0]!.commit!.id}`));
 });

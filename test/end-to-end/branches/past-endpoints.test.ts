@@ -6,10 +6,10 @@ import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { parseLsn } from '../../../src/postgres/lsn.ts';
 import { assertCancelsOverTls } from '../../clients/tls-cancel.ts';
-import { isSlowRun } from '../../extent.ts';
+import { isSlowRun, scaled } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-describe("a connection string with an LSN or a time reads the branch's past state", () => {
+describe("a connection string with an LSN or a time reads the branch's past state", scaled(), () => {
   let platform: TestPlatform;
   let lsn: string;
   let time: string;
@@ -114,19 +114,6 @@ describe("a connection string with an LSN or a time reads the branch's past stat
     );
     assert(parseLsn(await lsnNow()) > parseLsn(later));
     assert.equal(await platform.psql(count, await then(later)), '1');
-  });
-
-  test('other branches cannot use up the point-in-time endpoints of production', async () => {
-    await platform.cli(['branches', 'create', 'dev']);
-    const dev = (await platform.cli(['connection-string', 'dev'])).stdout.trim();
-    const readNewPoint = async (url: string) => {
-      const point = await platform.psql('UPDATE notes SET id = id RETURNING pg_current_wal_insert_lsn()', url);
-      return platform.psql(count, `${url}?options=neon_lsn:${/\w+\/\w+/.exec(point)![0]}`);
-    };
-    for (let index = 0; index < 10; index++) assert.equal(await readNewPoint(dev), '1');
-    await assert.rejects(readNewPoint(dev), /too many point-in-time connections/);
-    assert.equal(await readNewPoint(await main()), '1');
-    await platform.cli(['branches', 'delete', 'dev', '--now', '--yes']);
   });
 
   test('a point-in-time endpoint is not listed, and is deleted when idle', { timeout: 150_000 }, async () => {

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { isSlowRun } from '../../extent.ts';
+import { isSlowRun, scaled } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 interface Branch {
@@ -19,7 +19,7 @@ interface Restored {
   readonly backup: Branch;
 }
 
-describe('an in-place restore rewinds a branch, and keeps the old state in a backup branch', () => {
+describe('an in-place restore rewinds a branch, and keeps the old state in a backup branch', scaled(), () => {
   let platform: TestPlatform;
 
   before(async () => {
@@ -143,7 +143,8 @@ describe('an in-place restore rewinds a branch, and keeps the old state in a bac
     const { id } = (await branches())[0]!;
     await platform.psql('CREATE TABLE kept (n int)', main);
     let counted = 0;
-    for (const delayMs of isSlowRun ? [0, 10, 40, 80, 130, 200] : [10, 80, 200]) {
+    // control/history/restores.test.ts interrupts each step.
+    for (const delayMs of isSlowRun ? [0, 10, 40, 80, 130, 200] : [80]) {
       const time = await moment(main);
       await platform.psql(`INSERT INTO kept VALUES (${delayMs})`, main);
       const body = { source_branch_id: id, source_timestamp: time, preserve_under_name: `before-${delayMs}` };

@@ -4,7 +4,7 @@
  * and `strata storage` must report accurate sizes.
  */
 import assert from 'node:assert/strict';
-import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs';
+import { chmodSync, existsSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
@@ -35,12 +35,10 @@ describe('history is deleted after the retention period, unless it is still in u
 
   before(async () => {
     scratch = mkdtempSync(join(tmpdir(), 'strata-retention-'));
-    const dataDir = join(scratch, 'data');
-    mkdirSync(dataDir);
-    disk = FaultyDisk.make(join(dataDir, 'pageserver'), scratch, 'pageserver');
+    chmodSync(scratch, 0o755);
+    disk = FaultyDisk.make(join(scratch, 'unused'), scratch, 'pageserver');
     if (disk === undefined) return;
     platform = await TestPlatform.start({
-      dataDir,
       env: { ...disk.environment, ...NO_BORROWING, STRATA_TEST_LEASE_SECONDS: String(LEASE_SECONDS) },
     });
   });

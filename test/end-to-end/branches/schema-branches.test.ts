@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { readdirSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
-import { isSlowRun } from '../../extent.ts';
+import { isSlowRun, scaled } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 /** A marker in every row of the source branch. It must not appear in a schema-only branch's files. */
@@ -75,6 +75,7 @@ test('a schema-only branch has all roles, databases and objects, but starts with
   await platform.cli(['endpoints', 'suspend', 'empty']);
   assert(!hasSecret(made.timeline_id), 'neither its pages nor its WAL have a row');
   await assert.rejects(platform.cli(['branches', 'reset', 'main']), /no parent/);
+  await platform.cli(['databases', 'delete', 'notes', '--yes']);
 });
 
 /**
@@ -127,21 +128,15 @@ test('a schema-only copy never runs user code as superuser, and keeps object own
   await platform.cli(['databases', 'delete', 'watched', '--yes']);
 });
 
-test('a schema-only branch at a past LSN has the schema of that point', async () => {
-  const before = (await platform.cliJson<{ lsn: string }>(['branches', 'at'])).lsn;
-  await platform.psql('CREATE TABLE later (n int)');
-  await platform.cli(['branches', 'create', '--name', 'then', '--schema-only', '--at', before, '--expires-in', '1h']);
-  assert.equal(
-    await platform.psql("SELECT to_regclass('later') IS NULL, to_regclass('shop.people') IS NULL", await uriOf('then')),
-    't|f',
-  );
-});
-
-test('a schema copy interrupted by a crash is completed at the next start', async () => {
+test('a schema-only branch has the schema of its LSN, even if a crash interrupts the copy', scaled(), async () => {
+  await platform.psql('CREATE TABLE earlier (n serial PRIMARY KEY)');
   const expected = await schemaOf('main', 'stratadb');
-  for (const delayMs of isSlowRun ? [0, 300, 800, 1500] : [0, 800]) {
+  const { lsn } = await platform.cliJson<{ lsn: string }>(['branches', 'at']);
+  await platform.psql('CREATE TABLE later (n int)');
+  for (const delayMs of isSlowRun ? [0, 300, 800, 1500] : [300]) {
     const name = `killed-${delayMs}`;
-    const creating = platform.cli(['branches', 'create', '--name', name, '--schema-only']).catch(() => {});
+    const options = ['--schema-only', '--at', lsn, '--expires-in', '1h'];
+    const creating = platform.cli(['branches', 'create', '--name', name, ...options]).catch(() => {});
     const isBegun = async () =>
       (await platform.cliJson<{ name: string }[]>(['branches', 'list'])).some((branch) => branch.name === name);
     await waitUntil(isBegun, 'it has begun');

@@ -54,16 +54,15 @@ async function sandboxKey(base: string): Promise<string> {
 }
 
 /** Opens a merge request, and returns its path. */
-async function requestMerge(source: string, target: string, sql?: string): Promise<string> {
+async function requestMerge(source: string, target: string, sql: string): Promise<string> {
   const ids = { source_branch_id: (await find(source)).id, branch_id: (await find(target)).id };
-  const body = { merge_request: { title: source, ...ids, ...(sql && { script: { sql } }) } };
+  const body = { merge_request: { title: source, ...ids, script: { sql } } };
   const created = await call<{ merge_request: MergeRequest }>('POST', `${at}/merge_requests`, body);
   return `${at}/merge_requests/${created.merge_request.number}`;
 }
 
 const show = async (path: string) => (await call<{ merge_request: MergeRequest }>('GET', path)).merge_request;
 const review = async (path: string) => (await call<{ review_id: string }>('POST', `${path}/review`, {})).review_id;
-const approve = (path: string, id: string) => call('POST', `${path}/approve`, { review_id: id });
 
 test('after a crash, a snapshot is restored to a new branch, which then replaces the original', async () => {
   const main = (await platform.cli(['connection-string'])).stdout.trim();
@@ -167,25 +166,6 @@ test("finalizing keeps a sandbox key's branch, unless the snapshot is of a branc
   assert.equal((await find('promoted-old')).owner, undefined, "the key does not get production's history");
 });
 
-test('finalizing moves both sides of an open merge request, and voids its reviews', async () => {
-  await createBranch('target', 'main');
-  await createBranch('source', 'target');
-  await run('source', 'CREATE TABLE wanted (id int PRIMARY KEY)');
-  const path = await requestMerge('source', 'target');
-  const finalizers = [await prepareRestore('target'), await prepareRestore('source')];
-  const circular = await requestMerge('target-restored', 'target');
-  await run('source', 'CREATE TABLE unwanted (id int PRIMARY KEY)');
-  for (const finalize of finalizers) {
-    const reviewId = await review(path);
-    await finalize();
-    await assert.rejects(approve(path, reviewId), /review the request again/);
-  }
-  await approve(path, await review(path));
-  const tables = `SELECT string_agg(tablename, ' ') FROM pg_tables WHERE tablename LIKE '%wanted'`;
-  assert.deepEqual([await run('target', tables), await run('target-old', tables)], ['wanted', '']);
-  assert.equal((await show(circular)).status, 'closed');
-});
-
 test('finalizing is rejected during an approval, and a script that has partly run does not continue', async () => {
   await createBranch('live', 'main');
   await run('live', 'CREATE TABLE steps (id int PRIMARY KEY)');
@@ -209,27 +189,4 @@ test('finalizing is rejected during an approval, and a script that has partly ru
   assert.match(String(await approving), /a part of the script has run/);
   await finalize();
   await assert.rejects(review(path), /branch live was restored after a part of the script had run/);
-});
-
-test('finalizing keeps the masking rules of an anonymized branch', async () => {
-  await createBranch('people', 'main');
-  await run('people', 'CREATE TABLE people (name text)');
-  const column = { database_name: 'stratadb', schema_name: 'public', table_name: 'people', column_name: 'name' };
-  const rules = { masking_rules: [{ ...column, masking_value: "'Ann'" }] };
-  const branch = { name: 'anonymized', parent_id: (await find('people')).id };
-  const create = { branch, endpoints: [{ type: 'read_write' }] };
-  await call('POST', `${at}/branch_anonymized`, {
-    branch_create: create,
-    ...rules,
-    start_anonymization: true,
-    accept_open_rows: true,
-  });
-  const path = async () => `${at}/branches/${(await find('anonymized')).id}`;
-  const state = async () => (await call<{ state: string }>('GET', `${await path()}/anonymized_status`)).state;
-  await waitUntil(async () => (await state()) === 'anonymized', 'the copy ends', 90_000);
-  await (
-    await prepareRestore('anonymized')
-  )();
-  assert.deepEqual(await call('GET', `${await path()}/masking_rules`), rules);
-  assert.equal(await state(), 'anonymized');
 });

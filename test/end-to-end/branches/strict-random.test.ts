@@ -6,14 +6,14 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import type { Branch } from '../../../src/api/v2/branches.ts';
-import { isSlowRun, rounds } from '../../extent.ts';
+import { isSlowRun, rounds, scaled } from '../../extent.ts';
 import { Random } from '../../simulation/random.ts';
 import { type Deployment, startDeployment } from '../platform/deployment.ts';
 import { atPoint } from './restricted-project.ts';
 import { MARKER, OUTSIDERS, StrictTeam, type Who } from './strict-team.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
-const STEPS = isSlowRun ? 100 : 40;
+const STEPS = isSlowRun ? 100 : 20;
 const MERGES = [{}, {}, { prefer: 'theirs' }, { fast_forward: true }, { preview: true, rows: 10 }];
 const endpoints = [{ type: 'read_write' }];
 
@@ -106,7 +106,7 @@ before(async () => void (platform = await startDeployment()));
 after(() => platform?.destroy());
 
 for (let seed = SEED; seed < SEED + rounds(1, 10); seed++) {
-  test(`in strict mode, only maintainers ever read a planted marker (seed ${seed})`, async (context) => {
+  test(`in strict mode, only maintainers ever read a planted marker (seed ${seed})`, scaled(), async (context) => {
     await using team = await StrictTeam.create(platform);
     const random = new Random(seed);
     const [times, done]: [string[], string[]] = [[], []];

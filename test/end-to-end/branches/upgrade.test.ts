@@ -12,9 +12,11 @@ import type { Project, ProjectCreated } from '../../../src/api/v2/projects.ts';
 import { PG_VERSIONS } from '../../../src/postgres/version.ts';
 import { slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { roleEffects, ROLES } from './upgrade-roles.ts';
 
 const MAJOR = `SELECT current_setting('server_version_num')::int / 10000`;
 const STARTED = 'SELECT pg_postmaster_start_time()';
+const MEMBERS_WARNING = /its members \(deployer in stratadb_owner, deputy in second\)/;
 
 const FIXTURE = `
   CREATE ROLE clerk LOGIN PASSWORD 'clerk'; CREATE ROLE guest LOGIN; GRANT clerk TO CURRENT_USER;
@@ -118,16 +120,34 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, option
     let project: TestProject;
     let contents: string;
     let timeBefore: string;
+    let effects: string[];
     const inLatin = (uri: string) => uri.replace(/\/stratadb\b(?!_)/, '/latin');
+    const roleEffectsOn = async (branch: string): Promise<string[]> => {
+      const uriOf = async (role: string) =>
+        (await project.cli(`connection-string ${branch} --role ${role}`)).stdout.trim();
+      return roleEffects(platform, await uriOf('stratadb_owner'), await uriOf('second'));
+    };
 
     before(async () => {
       project = await createProject(from);
+      if (from === 15) {
+        await project.cli('roles create second');
+        await project.sql(ROLES);
+      }
       await project.sql(FIXTURE);
       await project.sql(`CREATE DATABASE latin TEMPLATE template0 ENCODING LATIN1 LOCALE_PROVIDER libc LOCALE 'C'`);
       await project.sql('CREATE TABLE words AS SELECT chr(233) AS word', inLatin(project.uri));
       contents = await project.sql(CONTENTS);
+      if (from === 15) effects = await roleEffectsOn('main');
       timeBefore = new Date().toISOString();
     });
+
+    if (from === 15) {
+      test('an upgrade preview names the roles that will lose the right to manage other roles', async () => {
+        const { stderr } = await project.cli(`branches upgrade main --to ${to} --preview${flag}`);
+        assert.match(stderr, new RegExp(`${MEMBERS_WARNING.source}[^]*not project owners \\(lead\\)`));
+      });
+    }
 
     test("a major upgrade into a new branch does not interrupt the parent's sessions", async () => {
       const { cli, sql } = project;
@@ -136,10 +156,17 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, option
       );
       assert.equal(sessionCount, 1);
       assert.equal(/takes longer/.test(result.stderr), method === 'dump');
+      assert.equal(MEMBERS_WARNING.test(result.stdout), from === 15);
       const uri = /postgresql:\S+/.exec(result.stdout)![0];
       assert.equal(await sql(`${MAJOR}; ${CONTENTS}`, uri), `${to}\n${contents}`);
       assert.deepEqual(await project.versions(), { main: from, try: to });
     });
+
+    if (from === 15) {
+      test('after a major upgrade, project owners can still manage roles', async () => {
+        assert.deepEqual(await roleEffectsOn('try'), effects);
+      });
+    }
 
     test('an in-place upgrade keeps every commit, connection string, password and setting', async () => {
       const { cli, sql, uri, call, main } = project;
@@ -235,6 +262,25 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, option
 describeUpgrade(15, 17, 'pg_upgrade', {});
 describeUpgrade(17, 18, 'pg_upgrade', slow());
 describeUpgrade(15, PG_VERSIONS.at(-1)!, 'dump', slow());
+
+test("a branch upgraded by dump has its parent's rows, and gives no role a new ADMIN option", async () => {
+  const { sql, cli } = await createProject(15);
+  await cli('roles create second');
+  await sql(`${ROLES}; CREATE ROLE reader; GRANT strata_owner TO reader; GRANT reader TO CURRENT_USER;
+    CREATE TABLE plans (id serial PRIMARY KEY, name text UNIQUE); INSERT INTO plans (name) VALUES ('free'), ('pro')`);
+  const { stdout } = await cli('branches create try --pg-version 17 --upgrade-method dump');
+  const uri = /postgresql:\S+/.exec(stdout)![0];
+  await sql("INSERT INTO plans (name) VALUES ('team')", uri);
+  await assert.rejects(sql("INSERT INTO plans (name) VALUES ('pro')", uri), { code: '23505' });
+  const plans = `${MAJOR}; SELECT string_agg(name, ' ' ORDER BY id) FROM plans`;
+  assert.deepEqual([await sql(plans, uri), await sql(plans)], ['17\nfree pro team', '15\nfree pro']);
+
+  // The role is a member of strata_owner, but lacks CREATEROLE.
+  await assert.rejects(sql('SET ROLE reader; GRANT payroll TO reader', uri), /permission denied/);
+  const revoke = `REVOKE strata_owner FROM reader; REVOKE payroll FROM leaver;
+    SELECT pg_has_role('reader', 'strata_owner', 'MEMBER'), pg_has_role('leaver', 'payroll', 'USAGE')`;
+  assert.equal(await sql(revoke, uri), 'f|f');
+});
 
 test('a major upgrade lists incompatible objects and fails, while the compute keeps running', async () => {
   const { sql, call, main, branch, versions } = await createProject(16);

@@ -1,3 +1,5 @@
+import { describe } from 'node:test';
+import { scaled } from '../../../extent.ts';
 import { testTraits } from './traits.ts';
 
-testTraits('followed');
+describe('the rules of followed branches', scaled(), () => testTraits('followed'));

@@ -1,6 +1,7 @@
 /** Tests a real branch of a trait against the table of api/access/branch-rules.ts: in the API, the console and MCP. */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
+import type { Browser } from 'playwright-core';
 import { type BranchOperation, refusal, RULES, type Trait } from '../../../../src/api/access/branch-rules.ts';
 import type { Branch } from '../../../../src/api/v2/branches.ts';
 import { allows, branchParams } from '../../../../src/api/v2/client-helpers.ts';
@@ -18,8 +19,8 @@ const SCHEMA = `CREATE TABLE orders (id bigint PRIMARY KEY, item text); INSERT I
 
 /** The test file of each trait. */
 const FILES = {
-  ...{ default: 'lifetime', protected: 'lifetime', expiring: 'lifetime' },
-  ...{ masked: 'masked', followed: 'followed', physical: 'physical', sharded: 'shards', was_sharded: 'shards' },
+  ...{ default: 'created', protected: 'created', expiring: 'created', masked: 'created' },
+  ...{ sharded: 'created', was_sharded: 'created', followed: 'followed', physical: 'followed' },
 } as const satisfies Record<Trait, string>;
 
 /** The operations that are also run where they are allowed. The others change a trait, or need a prepared state. */
@@ -34,22 +35,29 @@ const BUTTONS = { 'Restore…': 'restore', 'Import…': 'import', 'Delete…': '
 
 export function testTraits(file: (typeof FILES)[Trait]): void {
   let platform: TestPlatform;
-  let source: FollowedSource | undefined;
-  before(async () => void (platform = await TestPlatform.start()));
+  let browser: Browser | undefined;
+  before(async () => {
+    platform = await TestPlatform.start();
+    if (!noChromium) browser = await launchBrowser();
+  });
+  const sources = new AsyncDisposableStack();
   after(async () => {
+    await browser?.close();
     await platform?.destroy();
-    await source?.[Symbol.asyncDispose]();
+    await sources.disposeAsync();
   });
 
   for (const trait of (Object.keys(FILES) as Trait[]).filter((each) => FILES[each] === file)) {
     void describe(`a branch with the trait ${trait}`, () => {
       let subject: Subject;
       before(async () => {
-        if (trait === 'followed' || trait === 'physical') source = await FollowedSource.create();
+        const source = file === 'followed' ? sources.use(await FollowedSource.create()) : undefined;
         subject = await createSubject(platform, trait, source);
       });
       void test('reports and rejects what the table says', () => checkRefusals(subject, trait));
-      void test('has only possible actions in the console', { skip: noChromium }, () => checkConsole(subject));
+      void test('has only possible actions in the console', { skip: noChromium }, () =>
+        checkConsole(browser!, subject),
+      );
       void test('is readable through MCP, and writable only if it allows writes', () => checkAgent(subject));
       void test('performs the operations that it allows', async () => {
         const attempts = attemptsOn(subject);
@@ -85,11 +93,11 @@ async function checkRefusals(subject: Subject, trait: Trait): Promise<void> {
   assert.deepEqual(wrong, []);
 }
 
-async function checkConsole({ platform, branch, otherId }: Subject): Promise<void> {
-  await using browser = await launchBrowser();
-  const page = await openPage(browser, []);
+async function checkConsole(browser: Browser, { platform, branch, otherId }: Subject): Promise<void> {
+  await using page = await openPage(browser, []);
   const open = (path: string) => page.evaluate(`location.hash = '/${branch.project_id}/${path}'`);
-  await page.goto((await platform.cli(['console'])).stdout.trim());
+  const link = await call<{ path: string }>(platform, 'POST', '/console/links', {});
+  await page.goto(`http://127.0.0.1:${platform.httpPort}${link.path}`);
   await page.getByRole('link', { name: 'Strata' }).waitFor();
   await page.getByRole('main').getByRole('heading').first().waitFor();
   await open(`branches/${branch.id}`);
@@ -136,7 +144,7 @@ async function createProject(platform: TestPlatform, trait: Trait, source: Follo
   }
   await source.sql(SCHEMA);
   const method = trait === 'physical' ? 'physical' : 'logical';
-  const body = { follow: { name: 'prod', method, connection_string: source.url(), restricted: false } } as const;
+  const body = { follow: { name: trait, method, connection_string: source.url(), restricted: false } } as const;
   const followed = new FollowedProject(platform, (await request(platform, 'POST /follows', { body })).follow);
   await followed.until('the copy is complete', (follow) => follow.copied_at !== undefined);
   return followed.params;
@@ -162,7 +170,7 @@ async function createSubject(
   const params = { project, branch: id };
   const { lsn } = await request(platform, 'GET /projects/:project/branches/:branch/point', params);
   const shards = `/branches/${id}/shards`;
-  if (FILES[trait] === 'shards') {
+  if (trait === 'sharded' || trait === 'was_sharded') {
     await send('POST', shards, { key: 'id' });
     await send('POST', `${shards}/s1/split`, {});
   }

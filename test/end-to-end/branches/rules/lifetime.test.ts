@@ -1,3 +1,0 @@
-import { testTraits } from './traits.ts';
-
-testTraits('lifetime');
