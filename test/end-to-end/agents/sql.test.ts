@@ -290,7 +290,8 @@ test('a key that has only listed tables over HTTP ends without a change to any p
   const { deployment } = team;
   await cli(deployment, 'branches', 'create', 'shared', '--schema-only');
   const uri = await cli(deployment, 'connection-string', 'shared');
-  const { id, key } = await createKey(deployment, '--project', 'first');
+  const created = await cli(deployment, 'api-keys', 'create', 'agent', '--project', 'first', '--output', 'json');
+  const { id, key } = JSON.parse(created) as { id: number; key: string };
   await using lister = await Agent.overHttp(deployment.origin, key);
   assert.match(JSON.stringify(await lister.call('get_database_tables', { branchId: 'shared' })), /public\.secrets/);
   await cli(deployment, 'api-keys', 'revoke', String(id), '--yes');
