@@ -3,23 +3,25 @@
  * conflict. The base, the source, the target and the twin are databases of one stock Postgres.
  */
 import assert from 'node:assert/strict';
-import { after, before, test } from 'node:test';
+import { after, before, describe, test } from 'node:test';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import type { RowlessTerms } from '../../api/merge/rowless.ts';
-import type { MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
-import { mergeDatabases } from '../merge-databases.ts';
+import type { MergeOutcome } from '../../api/row-comparison.ts';
+import { type DatabaseMerge, mergeDatabases } from '../merge-databases.ts';
 
-const SCHEMA = `CREATE TYPE mood AS ENUM ('sad', 'glad');
+const TABLES = `CREATE TYPE mood AS ENUM ('sad', 'glad');
   CREATE TABLE t (id int PRIMARY KEY, n int, price numeric(10, 2), name varchar(20), at timestamp, mood mood);
+  CREATE TABLE keyless (n int); CREATE UNLOGGED TABLE cache (n int)`;
+const SCHEMA = `${TABLES}; CREATE TABLE unused (n int);
   CREATE TABLE people (name text, email text, born date, seen timestamptz, profile jsonb);
-  CREATE TABLE keyless (n int); CREATE UNLOGGED TABLE cache (n int); CREATE TABLE unused (n int);
   CREATE SEQUENCE numbers;
   CREATE TABLE logs (day int) PARTITION BY LIST (day); CREATE TABLE rest PARTITION OF logs DEFAULT;
   CREATE TABLE parts (name text) PARTITION BY LIST (name);
   CREATE TABLE schema_migrations (version varchar PRIMARY KEY); INSERT INTO schema_migrations VALUES ('1')`;
-const rows = (name: string): string => `INSERT INTO t
+const tableRows = (name: string): string => `INSERT INTO t
   SELECT i, i, i + 0.49, '${name}' || i, '2020-01-01'::date + i, 'sad' FROM generate_series(1, 4) i;
-  INSERT INTO keyless VALUES (1), (2); INSERT INTO logs VALUES (1);
+  INSERT INTO keyless VALUES (1), (2)`;
+const rows = (name: string): string => `${tableRows(name)}; INSERT INTO logs VALUES (1);
   INSERT INTO people VALUES ('Astrid Ricci', 'astrid.f7d4@example.com', '1984-03-17', '2021-05-06 07:08:09.5',
     '{"homePhone": "+49 301 5550", "theme": "system", "tax": 123456789}'), ('', '', '2000-01-01', NULL, NULL)`;
 const code = (secret: string, name: string): string => `ALTER TABLE t ALTER name SET DEFAULT '${name}';
@@ -47,12 +49,16 @@ const CONVERSIONS: Record<string, string> = {
   'a replaced enum': NEW_ENUM,
   'a replaced table': 'DROP TABLE keyless; CREATE TABLE keyless (n int)',
   'a swapped table': 'ALTER TABLE keyless RENAME TO old; CREATE TABLE keyless AS TABLE old',
+};
+
+/** Like `CONVERSIONS`, but each would cause conflicts in the tables of other migrations, and so is merged alone. */
+const LONE_CONVERSIONS: Record<string, string> = {
   'a repartitioned table': 'DROP TABLE keyless; CREATE TABLE keyless (n int) PARTITION BY LIST (n)',
   'seed rows': `CREATE TABLE plans AS SELECT 1 AS id; ${RECORD}`,
 };
 
 /** Migrations that conflict if the source has masked rows, with a part of the message. */
-const DATA_STEPS: Record<string, readonly [string, RegExp]> = {
+const COLUMN_STEPS: Record<string, readonly [string, RegExp]> = {
   'a backfill': ['ALTER TABLE t ADD m int; UPDATE t SET m = n', /filled this new column/],
   'a backfill without a key': ['ALTER TABLE keyless ADD m int; UPDATE keyless SET m = n', /filled/],
   'a backfill over a volatile default': ['ALTER TABLE t ADD m float DEFAULT random(); UPDATE t SET m = n', /filled/],
@@ -72,13 +78,17 @@ const DATA_STEPS: Record<string, readonly [string, RegExp]> = {
     `ALTER TABLE t ADD m bool DEFAULT false; UPDATE t SET m = name = 'real1'`,
     /without changing them/,
   ],
+  'a new unit': ['ALTER TABLE t RENAME n TO cents; UPDATE t SET cents = cents * 100', /changed its values/],
+};
+
+/** Like `COLUMN_STEPS`, but the evidence is anywhere in the database, so that each needs its own merge. */
+const DATA_STEPS: Record<string, readonly [string, RegExp]> = {
   'an update that changes only real rows': [`UPDATE t SET name = nullif(name, 'real1'); ${RECORD}`, /4 updated/],
   'a dropped default that read masked rows': [
     `CREATE FUNCTION f() RETURNS text STABLE RETURN (SELECT max(name) FROM people);
      ALTER TABLE t ADD m text DEFAULT split_part(f(), ' ', 1); ALTER TABLE t ALTER m DROP DEFAULT`,
     /"Astrid", which masking may have invented/,
   ],
-  'a new unit': ['ALTER TABLE t RENAME n TO cents; UPDATE t SET cents = cents * 100', /changed its values/],
   'a split table': ['CREATE TABLE u AS SELECT id, n FROM t; ALTER TABLE t DROP n', /values from public.t.n/],
   'an update': [`UPDATE t SET mood = 'glad' WHERE id = 1; ${RECORD}`, /\(1 updated\).* migration 2 /],
   'a delete': [`DELETE FROM t WHERE id = 1; ${RECORD}`, /1 deleted/],
@@ -126,9 +136,9 @@ function side(database: string) {
   return { databases: ['all'], open };
 }
 
-type Options = Partial<RowMerge> & { readonly terms?: Partial<RowlessTerms> };
+type Options = Partial<DatabaseMerge> & { readonly terms?: Partial<RowlessTerms>; readonly target?: string };
 
-async function merge(base: 'masked' | 'bare', { terms, ...options }: Options = {}, isPreview = true) {
+async function merge(base: 'masked' | 'bare', { terms, target = 'real', ...options }: Options = {}, isPreview = true) {
   const masked = ['t', 'parts', 'people'].map((name) => ({ schema: 'public', name, columns: ['name', 'owner'] }));
   const withoutRows = { hasUnseenRows: false, committedAfter: async () => false, ...(base === 'masked' && { masked }) };
   const all = {
@@ -136,7 +146,7 @@ async function merge(base: 'masked' | 'bare', { terms, ...options }: Options = {
     ...{ settled: new Map(), rules: new Map(), base: side(base), theirs: side('theirs') },
     ...{ isSchemaOnly: true, withoutRows: { ...withoutRows, ...terms }, prefer: 'theirs' as const, ...options },
   };
-  return (await mergeDatabases(side(isPreview ? 'real' : 'ours'), [all], { isPreview, willCommit: () => {} }))[0]!;
+  return (await mergeDatabases(side(isPreview ? target : 'ours'), [all], { isPreview, willCommit: () => {} }))[0]!;
 }
 
 function messagesOf({ conflicts, warnings = [] }: MergeOutcome, kind: 'unproven' | 'unverified'): string {
@@ -152,7 +162,52 @@ before(async () => {
 });
 after(() => postgres[Symbol.asyncDispose]());
 
-for (const [name, sql] of Object.entries(CONVERSIONS)) {
+/**
+ * Merges all migrations at once, each in its own schema that has only `TABLES`. Returns a function that gives the
+ * messages of one migration's unproven changes.
+ */
+async function mergeTogether(base: 'masked' | 'bare', migrations: readonly string[]): Promise<(at: number) => string> {
+  const inSchemas = (sqlOf: (migration: string) => string): string =>
+    migrations
+      .map((sql, at) => `RESET ALL; CREATE SCHEMA IF NOT EXISTS s${at}; SET search_path = s${at}; ${sqlOf(sql)}`)
+      .join('; ');
+  await copy(
+    'all_base',
+    'template0',
+    inSchemas(() => `${TABLES}; ${base === 'masked' ? tableRows(base) : ''}`),
+  );
+  await copy(
+    'all_real',
+    'template0',
+    inSchemas(() => `${TABLES}; ${tableRows('real')}`),
+  );
+  await copy(
+    'theirs',
+    'all_base',
+    inSchemas((sql) => sql),
+  );
+  const masked = migrations.map((_, at) => ({ schema: `s${at}`, name: 't', columns: ['name'] }));
+  const terms = base === 'masked' ? { masked } : {};
+  const outcome = await merge(base, { base: side('all_base'), target: 'all_real', terms });
+  return (at) => {
+    const conflicts = outcome.conflicts.filter(({ schema }) => schema === `s${at}`);
+    const messages = messagesOf({ ...outcome, conflicts }, 'unproven');
+    assert.doesNotMatch(messages, new RegExp(`\\bs(?!${at}\\.)\\d+\\.`), 'another migration has caused a conflict');
+    return messages;
+  };
+}
+
+for (const base of ['masked', 'bare'] as const) {
+  describe(`a merge from a ${base === 'bare' ? 'schema-only' : base} source has a conflict for a conversion`, () => {
+    let messagesAt: (at: number) => string;
+    before(async () => (messagesAt = await mergeTogether(base, Object.values(CONVERSIONS))));
+
+    for (const [at, name] of Object.keys(CONVERSIONS).entries())
+      test(name, () => assert.match(messagesAt(at), /as a script/));
+  });
+}
+
+for (const [name, sql] of Object.entries(LONE_CONVERSIONS)) {
   test(`a merge from a masked or schema-only source has a conflict for ${name}`, async () => {
     for (const base of ['masked', 'bare'] as const) {
       await copy('theirs', base, sql);
@@ -160,6 +215,15 @@ for (const [name, sql] of Object.entries(CONVERSIONS)) {
     }
   });
 }
+
+describe('a merge from a masked source has a conflict for a step that computes a column', () => {
+  const migrations = Object.values(COLUMN_STEPS).map(([sql]) => sql);
+  let messagesAt: (at: number) => string;
+  before(async () => (messagesAt = await mergeTogether('masked', migrations)));
+
+  for (const [at, [name, [, message]]] of Object.entries(COLUMN_STEPS).entries())
+    test(name, () => assert.match(messagesAt(at), message));
+});
 
 for (const [name, [sql, message]] of Object.entries(DATA_STEPS)) {
   test(`a merge from a masked source has a conflict for ${name}`, async () => {
