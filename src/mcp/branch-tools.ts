@@ -4,7 +4,7 @@ import { branchParams } from '../api/v2/client-helpers.ts';
 import { allBranches } from '../api/client/lookup.ts';
 import type { Branch, RestoreOptions } from '../api/v2/branches.ts';
 import { assertCopyable, type Caller } from './caller.ts';
-import { connectionUri, withDirectSession } from './databases.ts';
+import { connectionUri, withOwnQueries } from './databases.ts';
 import { Refusal, type Reply } from './replies.ts';
 import { sqlReply } from './sql-replies.ts';
 import { branchId, count, inDatabase, projectId, text, tool, type Tools } from './tool.ts';
@@ -149,7 +149,7 @@ export const branchTools: Tools = {
     effect: 'reads',
     input: { projectId, branchId },
     async run(input, caller) {
-      return withDirectSession(caller, await caller.ownTarget(input, 'create_checkpoint'), {}, async (session) => {
+      return withOwnQueries(caller, await caller.ownTarget(input, 'create_checkpoint'), {}, async (session) => {
         if (!(await session.run(NOW))) return sqlReply(session);
         const message = 'Keep data.checkpoint for rollback_to_checkpoint and the compare tools.';
         return { message, data: { checkpoint: session.output.results[0]!.rows![0]![0] } };

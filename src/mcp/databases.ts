@@ -116,7 +116,8 @@ export async function connectionUri(
     (
       await caller.api.request('GET /projects/:project/connection_uri', {
         project: branch.project_id,
-        query: { ...query, host },
+        // A personal login would be recorded, although the caller never sees it.
+        query: { ...query, host, shared: caller.api === caller.platform.unseenApi },
       })
     ).uri;
   const uri = await ask();

@@ -294,6 +294,7 @@ test('a key that has only listed tables over HTTP ends without a change to any p
   const { id, key } = JSON.parse(created) as { id: number; key: string };
   await using lister = await Agent.overHttp(deployment.origin, key);
   assert.match(JSON.stringify(await lister.call('get_database_tables', { branchId: 'shared' })), /public\.secrets/);
+  await lister.call('create_checkpoint', { branchId: 'shared' });
   await cli(deployment, 'api-keys', 'revoke', String(id), '--yes');
   assert.equal(await cli(deployment, 'connection-string', 'shared'), uri);
 });
