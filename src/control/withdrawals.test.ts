@@ -417,4 +417,8 @@ test('a template of test databases loses its name with its password, so that the
   await waitUntil(() => api.world.control.endpoints.records.writerOf(id!) === undefined, 'the endpoint is deleted');
   await api.ok(200, 'DELETE', '/users/maria');
   assert.equal(api.world.metadata.byId('branches', id!)!.name, `test-template-0-${id}`);
+
+  // A suite that is running still has the template's ID.
+  const lease = { ...body, branch: { ...branch, name: 'test-lease-0', parent_id: id } };
+  assert.equal(((await api.ok(201, 'POST', `${at}/branches`, lease))['connection_uris'] as Json[]).length, 1);
 });

@@ -330,8 +330,11 @@ export class Catalog {
     this.copy((secrets === 'all' || found.inherited_secrets !== null ? source : ancestor).id, childId, point.isHead);
     metadata.update('branches', childId, found);
     if (secrets === 'all') this.isolate(childId, 'all', () => false);
-    else if (secrets === undefined || [child, current].every(isTestBranch)) return;
-    else if (child.copy_of === null) this.isolate(childId, 'passwords', () => false);
+    else if (secrets === undefined) return;
+    else if ([child, current].every(isTestBranch)) {
+      const isKept = (verifier: string): boolean => !isWithdrawn(metadata, child, verifier);
+      if (this.hasWithdrawn(child)) this.isolate(childId, 'passwords', isKept);
+    } else if (child.copy_of === null) this.isolate(childId, 'passwords', () => false);
     else this.detach(childId);
   }
 

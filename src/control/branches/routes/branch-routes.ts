@@ -67,7 +67,7 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
       parent_id: parentId,
       annotation,
       isCopy: false,
-      firstPassword: isTestBranch(parent) ? undefined : prepareRole(''),
+      firstPassword: isTestBranch(parent) && !control.catalog.hasWithdrawn(parent) ? undefined : prepareRole(''),
       owner: access.asOwner,
     };
     const upgraded = await control.upgrades.createBranch(project, options, checked);
