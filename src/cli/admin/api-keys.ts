@@ -4,6 +4,7 @@ import { INSTALLATION_USER_ID } from '../../api/access/policy.ts';
 import type { ApiKey } from '../../api/v2/accounts.ts';
 import type { BodyOf } from '../../api/v2/routes.ts';
 import { type Ask, confirm, terminalAsk } from '../client/ask.ts';
+import { withRisks } from '../client/consent.ts';
 import {
   type CliContext,
   type CommonOptions,
@@ -105,7 +106,7 @@ export function apiKeysCommand(context: CliContext, ask: () => Ask = terminalAsk
 
 function revokeCommand(context: CliContext, ask: () => Ask): Command {
   const description = 'revoke an API key, and replace the passwords that it knows; the api-key file gets a new key';
-  return withPasswordChoice(platformCommand('revoke', description, 'api-keys revoke 2'))
+  return withRisks(withPasswordChoice(platformCommand('revoke', description, 'api-keys revoke 2')), 'accept_lockout')
     .argument('<id>', 'ID of the key, as listed by "strata api-keys"')
     .option('--yes', 'do not ask for confirmation')
     .action(async (id: string, options: RotationOptions) => {

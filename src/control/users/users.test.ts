@@ -82,8 +82,11 @@ for (const end of ['expires', 'is revoked', 'is revoked by the session', 'loses 
     const independent = await accept(api, await invite('ida', ada));
     if (end === 'expires') api.world.nowMs += DAY_MS;
     else if (end === 'loses its owner') await api.ok(200, 'DELETE', '/users/ada');
-    else
-      await api.ok(200, 'DELETE', `/api_keys/${key.keyId}`, undefined, (end === 'is revoked' ? ada : session).headers);
+    else {
+      const [path, { headers }] = [`/api_keys/${key.keyId}`, end === 'is revoked' ? ada : session];
+      await api.refused(409, ['has invited zed'], 'DELETE', path, undefined, headers);
+      await api.ok(200, 'DELETE', path, { accept_lockout: true }, headers);
+    }
     await api.refused(401, [], 'GET', '/users/me', undefined, session.headers);
     assert.equal((await post(api, 'invitation/accept', { code: codeOf(unused) })).status, 401);
     assert.equal(await nameOf(api, independent), 'ida');

@@ -2,10 +2,12 @@
  * Neon-compatible routes for API keys. A key's text appears only in the response that creates it. A new key belongs to
  * the owner of the key that created it. Users manage their own keys, and maintainers also those of their projects.
  */
+import type { Risk } from '../../../api/access/risks.ts';
 import { readQuota } from '../../../api/settings/quotas.ts';
 import type { ApiKey } from '../../../api/v2/accounts.ts';
 import { type BodyOf, ROUTES } from '../../../api/v2/routes.ts';
 import { StrataError } from '../../../base/errors.ts';
+import { requireAccepted } from '../../core/consent.ts';
 import type { Access } from '../access.ts';
 import { nameOfKey, passwordsOfKey, recordAllPasswords } from '../seen-passwords.ts';
 import { expiryAt } from '../../branches/branch-expiry.ts';
@@ -74,6 +76,7 @@ export function registerApiKeys({ serve, control }: ApiScope): void {
         const isSignOut = row.id === access.key.id && isSessionKey(row);
         // A key that revokes its own parent replaces it, as in a rotation. A session would lose its limits by that.
         const below = descendantsOf(context.metadata, row.id, isSessionKey(access.key) ? undefined : access.key.id);
+        requireAccepted(signOutRisks(context.metadata, row, below));
         const holders = [...(isSignOut ? [] : [row]), ...below].map(({ id }) => ({ name: nameOfKey(id) }));
         const withdrawal = withdrawals.of(holders, { access });
         const others = below.length > 0 && { revoked_keys: below.map(({ id, name }) => ({ id, name })) };
@@ -114,6 +117,17 @@ export function visibleKey(metadata: Metadata, access: Access, id: string): ApiK
   const row = metadata.byId('api_keys', keyIdOf(id));
   if (row !== undefined && isVisibleKey(row, access)) return row;
   throw new StrataError('not-found', `API key ${id} does not exist`);
+}
+
+/** The sessions and keys of invited users end with the key that invited them, which its owner may not expect. */
+function signOutRisks(metadata: Metadata, revoked: ApiKeyRow, below: readonly ApiKeyRow[]): Risk[] {
+  const others = below.filter(({ user_id: id }) => id !== null && id !== revoked.user_id);
+  const names = new Set(others.map(({ user_id: id }) => metadata.byId('users', id)!.name));
+  if (names.size === 0) return [];
+  const message =
+    `API key ${revoked.id} has invited ${[...names].join(', ')}. The sessions and keys that came from these ` +
+    'invitations end with it, and the users then need new links from "strata users link"';
+  return [{ name: 'accept_lockout', message }];
 }
 
 function keyIdOf(text: string): number {
