@@ -15,6 +15,7 @@ import {
 } from 'node:fs';
 import { basename, dirname, isAbsolute, join, relative, resolve, sep } from 'node:path';
 import { CliError } from '../../base/cli-error.ts';
+import { REPLACED_FILE } from '../../library/environment/env-files.ts';
 import { assignments, setVariables } from '../../library/environment/env-text.ts';
 import { isIgnored, isTracked, type Worktree } from './git.ts';
 import { replaceFile, TEMPORARY_FILES } from './replace-file.ts';
@@ -64,7 +65,7 @@ export function updateEnvFile(
   const { bytes, replaced } = setVariables(path, before, values);
   const foreign = replaced.filter(({ value }) => !isWrittenValue(worktree, value));
   if (foreign.length > 0) {
-    const backup = join(worktree.commonDirectory, 'strata-replaced.env');
+    const backup = join(worktree.commonDirectory, REPLACED_FILE);
     replaceFile(
       backup,
       [`${readBytes(backup).toString()}# ${path}`, ...foreign.map(({ line }) => line), ''].join('\n'),

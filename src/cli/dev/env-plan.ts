@@ -1,7 +1,7 @@
 /** Decides which variables of which env files `strata dev` sets, so that no usual source names another database. */
 import { existsSync, realpathSync } from 'node:fs';
 import { join, relative } from 'node:path';
-import { packagesBelow, readEnvFile } from '../../library/environment/env-files.ts';
+import { packagesBelow, readEnvFile, readReplaced, TEST_FILES } from '../../library/environment/env-files.ts';
 import { KEEP, Redirection } from '../../library/environment/redirection.ts';
 import type { Variables } from '../../library/environment/variable-groups.ts';
 import { isWrittenValue } from './env-file.ts';
@@ -12,7 +12,8 @@ import { type DevSettings, SETTINGS_FILE } from './settings.ts';
 const STRONGEST_FILE = '.env.development.local';
 /** The files that common frameworks read in development. */
 const USUAL_FILES = ['.env', '.env.local', '.env.development', STRONGEST_FILE, 'prisma/.env'];
-const TEST_FILES = ['test', 'testing', 'e2e', 'integration'].flatMap((mode) => [`.env.${mode}`, `.env.${mode}.local`]);
+/** In tests, frameworks read this file before all others, and skip `.env.local`. */
+const STRONGEST_TEST_FILE = '.env.test.local';
 
 export interface EnvPlan {
   /** The values for the env file. */
@@ -53,7 +54,7 @@ export async function planEnvFiles(
     .map((each) => ({ ...each, values: readEnvFile(each.file) }));
   const present = readEnvFile(path);
   const sources = [shell, present, ...usual.filter(({ isForTests }) => !isForTests).map(({ values }) => values)];
-  const redirection = new Redirection(url, sources, variables);
+  const redirection = new Redirection(url, [...sources, ...readReplaced(directory)], variables);
   const toUri = (names: readonly string[]) => Object.fromEntries(names.map((name) => [name, uri]));
   const changesOf = (source: Variables) => ({
     ...redirection.of(source),
@@ -62,6 +63,8 @@ export async function planEnvFiles(
   const own = { ...redirection.of(present), ...toUri(variables) };
   const others = new Map<string, Record<string, string>>();
   const obstacles: string[] = [];
+  /** The variables of tracked files that tests read, and that the env file overrides only in development. */
+  const exposed: Record<string, string> = {};
   for (const { folder, name, file, values, isForTests } of usual) {
     const changes = isForTests ? redirection.ofTests(values) : changesOf(values);
     const [variable] = Object.keys(changes);
@@ -71,11 +74,24 @@ export async function planEnvFiles(
     else if (!(await isTracked(worktree, shown))) others.set(name, changes);
     else if (isForTests)
       obstacles.push(`${shown} sets ${variable}, and git tracks that file: move the line to an untracked file`);
-    else if (isOverridden(name, relative(directory, path), directory)) Object.assign(own, { ...changes, ...own });
-    else {
+    else if (isOverridden(name, relative(directory, path), directory)) {
+      Object.assign(own, { ...changes, ...own });
+      if (!name.startsWith('.env.development')) Object.assign(exposed, values);
+    } else {
       const next = `remove the line, or set "env_file" in ${SETTINGS_FILE} to a file that your tools prefer`;
       obstacles.push(`${shown} sets ${variable}, and git tracks that file: ${next}`);
     }
+  }
+  const testFile = join(directory, STRONGEST_TEST_FILE);
+  const ofTests = { ...readEnvFile(join(directory, '.env.test')), ...readEnvFile(testFile) };
+  const missing = Object.entries(redirection.ofTests({ ...exposed, ...ofTests })).filter(
+    ([name]) => name in exposed && !(name in ofTests),
+  );
+  if (missing.length > 0) {
+    const shown = relative(worktree.root, testFile);
+    if (await isTracked(worktree, shown))
+      obstacles.push(`tests read ${missing[0]![0]} from a tracked file, and git tracks ${shown} too: untrack it`);
+    else others.set(STRONGEST_TEST_FILE, { ...others.get(STRONGEST_TEST_FILE), ...Object.fromEntries(missing) });
   }
   // A connection string takes precedence over libpq's variables.
   const inShell = Object.entries(changesOf(shell))

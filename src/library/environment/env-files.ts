@@ -1,7 +1,14 @@
 /** Reads the env files from which tools fill in the variables that their environment lacks. */
 import { type Dirent, existsSync, readdirSync, readFileSync, statSync } from 'node:fs';
-import { dirname, join, resolve } from 'node:path';
+import { basename, dirname, join, resolve } from 'node:path';
 import { assignments } from './env-text.ts';
+
+export const TEST_FILES = ['test', 'testing', 'e2e', 'integration'].flatMap((mode) => [
+  `.env.${mode}`,
+  `.env.${mode}.local`,
+]);
+/** In git's common directory. For each change by `strata dev`, it has a line `# PATH` and the replaced assignments. */
+export const REPLACED_FILE = 'strata-replaced.env';
 
 const ENV_FILE = /^\.env(?!.*\.(example|sample|template|dist)$)(\..*)?$/;
 /** The packages of a workspace are in directories such as api and apps/api. */
@@ -26,6 +33,30 @@ export function readEnvFile(path: string): Record<string, string> {
     return statSync(path, { throwIfNoEntry: false })?.isFile() ? assignments(path, readFileSync(path)) : {};
   } catch {
     return {};
+  }
+}
+
+/**
+ * Returns the variables that `strata dev` has replaced in the repository of `directory`. They may be the only record of
+ * the application's original database. Those of files for tests name other databases, and are left out.
+ */
+export function readReplaced(directory: string): Record<string, string>[] {
+  let root = resolve(directory);
+  while (!existsSync(join(root, '.git')) && root !== dirname(root)) root = dirname(root);
+  // In a linked worktree, .git is a file that names the git directory.
+  const own = resolve(root, /^gitdir: (.*)/.exec(textOf(join(root, '.git')))?.[1] ?? '.git');
+  const path = resolve(own, textOf(join(own, 'commondir')).trim(), REPLACED_FILE);
+  return textOf(path)
+    .split(/^# /m)
+    .filter((change) => !TEST_FILES.includes(basename(change.split('\n')[0]!)))
+    .map((change) => assignments(path, Buffer.from(`# ${change}`)));
+}
+
+function textOf(path: string): string {
+  try {
+    return readFileSync(path, 'utf8');
+  } catch {
+    return '';
   }
 }
 

@@ -5,7 +5,7 @@
  */
 import { StrataError } from '../../base/errors.ts';
 import { parametersOf } from './connection-text.ts';
-import { readEnvFiles } from './env-files.ts';
+import { readEnvFiles, readReplaced } from './env-files.ts';
 import { KEEP, Redirection } from './redirection.ts';
 import type { Variables } from './variable-groups.ts';
 
@@ -24,7 +24,7 @@ export function programEnvironment(
   ownNames: readonly string[] = [],
 ): Record<string, string | undefined> {
   const files = readEnvFiles(directory);
-  const redirection = new Redirection(url, [inherited, ...files.values()], ownNames);
+  const redirection = new Redirection(url, [inherited, ...files.values(), ...readReplaced(directory)], ownNames);
   const inFiles: Variables = Object.assign({}, ...files.values());
   const fromFiles = [...files].flatMap(([path, variables]) => {
     // No value of PGSERVICE stands for "none", and a service takes precedence over the other libpq variables.

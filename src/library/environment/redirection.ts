@@ -55,6 +55,8 @@ export class Redirection {
   readonly #names: readonly string[];
   readonly #sources: readonly Variables[];
   readonly #ownNames: readonly string[];
+  /** For a file for tests: the redirection of the application's own variables, which tells the databases apart. */
+  #application: Redirection | undefined;
 
   /** `sources` are the environment and the env files. `ownNames` are further names of the application's database. */
   constructor(url: string, sources: readonly Variables[], ownNames: readonly string[] = []) {
@@ -120,7 +122,7 @@ export class Redirection {
       const address = /ADDR(ESS)?$|ENDPOINT$/i.test(name) && /^[^:]*:\d+$/.test(value) ? `${host}:${port}` : host;
       Object.assign(changes, { [group.hostName]: address, [portName]: port });
       setLogin(prefix);
-      setPresent(prefix, DATABASES, group.isUsual ? this.#place.database : this.#databaseFor(name, place));
+      setPresent(prefix, DATABASES, this.#databaseFor(name, place, group.isUsual));
       if (prefix.endsWith('PG') && (options || source[`${prefix}OPTIONS`])) changes[`${prefix}OPTIONS`] = options;
     }
     for (const [name, value] of this.#entries(source)) {
@@ -137,13 +139,17 @@ export class Redirection {
    */
   ofTests(source: Variables): Record<string, string> {
     const found = this.#placesOf(source).filter(({ place, isOriginal }) => isOriginal || this.#isRelated(place));
-    const first = found.find(({ place }) => !this.#isForTests(place));
-    if (first === undefined) return {};
+    const databases = found.flatMap(({ place }) => (this.#isForTests(place) ? [] : this.#databaseFor('', place)));
+    if (databases.length === 0) return {};
+    // A usual variable that names no database gets that of the tests.
+    const database = databases.find((each) => each !== this.#place.database) ?? this.#place.database;
     const url = new URL(this.#copy);
-    url.pathname = `/${encodeURIComponent(this.#databaseFor('', first.place))}`;
+    url.pathname = `/${encodeURIComponent(database)}`;
     const kept = found.flatMap(({ name, place }) => (this.#isForTests(place) ? name : []));
     const rest = Object.fromEntries(Object.entries(source).filter(([name]) => !kept.includes(name)));
-    return new Redirection(url.href, [...this.#sources, rest], this.#ownNames).of(rest);
+    const redirection = new Redirection(url.href, [...this.#sources, rest], this.#ownNames);
+    redirection.#application = this;
+    return redirection.of(rest);
   }
 
   #placesOf(source: Variables): { name: string; place: Place; isOriginal: boolean }[] {
@@ -181,7 +187,7 @@ export class Redirection {
       if (!isUsual(name) && !this.#isRelated(place)) return undefined;
       isFound = true;
       const url = new URL(this.#copy);
-      const database = isUsual(name) ? this.#place.database : this.#databaseFor(name, place);
+      const database = this.#databaseFor(name, place, isUsual(name));
       if (database !== this.#place.database) url.pathname = `/${encodeURIComponent(database)}`;
       return url;
     });
@@ -227,8 +233,11 @@ export class Redirection {
   }
 
   /** Another database of the server stays another database, because tools erase test and shadow databases. */
-  #databaseFor(name: string, { database }: Place): string {
+  #databaseFor(name: string, place: Place, isUsualName = false): string {
+    const { database } = place;
+    if (this.#application !== undefined && database !== '') return this.#application.#databaseFor(name, place);
     const own = this.#place.database;
+    if (isUsualName) return own;
     const isOwn = database === own || database === '' || this.#originals.some((each) => each.database === database);
     if (!isOwn) return database;
     return /shadow/i.test(name) ? `${own}_shadow` : own;
