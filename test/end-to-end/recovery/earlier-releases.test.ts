@@ -7,6 +7,7 @@ import { readdirSync, readFileSync } from 'node:fs';
 import { basename, join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import type { BranchList } from '../../../src/api/v2/branches.ts';
+import type { Endpoint } from '../../../src/api/v2/endpoints.ts';
 import type { ReviewAnswer } from '../../../src/api/v2/merges.ts';
 import type { DoctorReport } from '../../../src/api/v2/monitoring.ts';
 import type { ShardList } from '../../../src/api/v2/shards.ts';
@@ -42,8 +43,14 @@ function testSample(name: string): void {
 
   const get = <T>(path: string) => request<T>(platform, 'GET', path);
   const tablesOf = async (place: Place) => readTables(await urlOf(platform, place));
-  const oldUrl = (place: Place & { url: string }) =>
-    withPort(place.url, isSharded(place) ? platform.pooledPort : platform.pgPort);
+  async function oldUrl(place: Place & { url: string }): Promise<string> {
+    const url = new URL(place.url);
+    const { hostname } = new URL(await urlOf(platform, place));
+    // If the branch has no endpoint in the sample, its recorded address is that of an endpoint that record.ts created.
+    const { endpoints } = recorded.responses[`/projects/${place.project}/endpoints`] as { endpoints: Endpoint[] };
+    if (endpoints.every(({ branch_id: id }) => id !== place.branch)) url.hostname = hostname;
+    return withPort(url.href, isSharded(place) ? platform.pooledPort : platform.pgPort);
+  }
   const sql = async (place: Place, text: string) => platform.psql(text, await urlOf(platform, place));
 
   const isSharded = ({ project, branch }: Place) =>
@@ -78,8 +85,7 @@ function testSample(name: string): void {
 
   test('has the same rows in every branch, through the connection strings of its release', async () => {
     for (const database of databases) {
-      await urlOf(platform, database);
-      assert.deepEqual(await readTables(oldUrl(database)), database.tables, database.branch);
+      assert.deepEqual(await readTables(await oldUrl(database)), database.tables, database.branch);
     }
     if (databases.some(({ project }) => `/projects/${project}/follow` in recorded.responses))
       await waitUntil(() => sample.sourceConnections > 0, 'following resumes');
@@ -111,9 +117,9 @@ function testSample(name: string): void {
       assert.equal(passwords.get(password) ?? branch, branch);
       passwords.set(password, branch);
       const production = databases.find((other) => other.project === project && other.isDefault)!;
-      if (isDefault) await platform.psql('SELECT', oldUrl(database));
+      if (isDefault) await platform.psql('SELECT', await oldUrl(database));
       else if (new URL(url).password === new URL(production.url).password)
-        await assert.rejects(platform.psql('SELECT', oldUrl(database)), WRONG_PASSWORD);
+        await assert.rejects(platform.psql('SELECT', await oldUrl(database)), WRONG_PASSWORD);
     }
     const report = await get<DoctorReport>('/doctor');
     assert.doesNotMatch(JSON.stringify(report), /separate-passwords/);
@@ -142,7 +148,7 @@ function testSample(name: string): void {
   }
 
   test('takes a write and a new branch', async () => {
-    await platform.psql(`CREATE TABLE added AS SELECT 'parent' AS writer`, oldUrl(main));
+    await platform.psql(`CREATE TABLE added AS SELECT 'parent' AS writer`, await oldUrl(main));
     child = await createChild(platform, main);
     await sql(child, `UPDATE added SET writer = writer || ' and child'`);
   });
@@ -152,7 +158,7 @@ function testSample(name: string): void {
     sample.clockAfter(YEAR_HOURS);
     await platform.start();
     assert.equal(await sql(child, 'TABLE added'), 'parent and child');
-    assert.equal(await platform.psql('TABLE added; DROP TABLE added', oldUrl(main)), 'parent');
+    assert.equal(await platform.psql('TABLE added; DROP TABLE added', await oldUrl(main)), 'parent');
     for (const database of databases)
       assert.deepEqual(await tablesOf(database), afterRefresh(database), database.branch);
   });
