@@ -79,7 +79,8 @@ export const catalogTools: Tools = {
       minExecutionTime: z.number().min(0).describe('Lowest mean time in milliseconds. Default: 1000.').optional(),
     },
     async run({ limit = 10, minExecutionTime = 1000, ...input }, caller) {
-      const target = await caller.target(input);
+      // Postgres does not replace the constants of every statement, so its text can contain values of rows.
+      const target = await caller.rowsTarget(input);
       if (!caller.may('branch.connect', target.branch)) {
         throw new Refusal('Your key cannot read the statistics of this branch: pass a branch of your own as branchId.');
       }

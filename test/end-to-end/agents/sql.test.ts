@@ -88,6 +88,7 @@ test("MCP tools write only to the caller's own branches, even with a more privil
     ['describe_commit', { commitId: '0/1' }],
     ['bisect_history', { sql: 'true' }],
     ['compare_database_rows', {}],
+    ['list_slow_queries', {}],
     ['preview_merge', { targetBranchId: branchId }],
   ] as const)
     assert.match(
