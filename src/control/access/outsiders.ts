@@ -8,7 +8,7 @@ import { Access } from './access.ts';
 import { GRANT_PREFIX, knowledgeFrom } from './known-passwords.ts';
 import { isStrict, originalsOf } from './restriction.ts';
 import { mayConnect, nameOfKey } from './seen-passwords.ts';
-import { isWithdrawnEverywhere } from './withdrawn-passwords.ts';
+import { isWithdrawnEverywhere, withdrawPassword } from './withdrawn-passwords.ts';
 
 export function hasOutsiders(metadata: Metadata, projectId: string): boolean {
   const members = db.selectFrom('members').select('role').where('project_id', '=', projectId);
@@ -32,6 +32,17 @@ export function rolesKnownToOutsiders(metadata: Metadata, branch: BranchRow): st
   const { passwords } = knowledgeFrom(metadata, recordsOfOutsiders(metadata, branch));
   const logins = passwords.flatMap((each) => each.logins).filter((login) => login.branch.id === branch.id);
   return logins.map(({ role }) => role.name);
+}
+
+/**
+ * Withdraws the passwords that an outsider knows, and that open no role at present. No application uses them, but a
+ * restore or `ALTER ROLE … LOGIN` would make them valid again.
+ */
+export function withdrawDormantPasswords(metadata: Metadata, branch: BranchRow): void {
+  for (const { verifier, logins } of knowledgeFrom(metadata, recordsOfOutsiders(metadata, branch)).passwords) {
+    if (logins.length === 0 && !verifier.startsWith(GRANT_PREFIX))
+      withdrawPassword(metadata, branch.project_id, verifier);
+  }
 }
 
 function hasPersonalLoginOfOutsider(metadata: Metadata, branch: BranchRow): boolean {

@@ -5,6 +5,7 @@ import { addBranch, addUser, callerOf } from '../../../test/harness/team.ts';
 import type { MaskInspection } from '../../api/masker/masker.ts';
 import { StrataError } from '../../base/errors.ts';
 import { isUsedByOutsider } from '../access/outsiders.ts';
+import { isWithdrawnEverywhere } from '../access/withdrawn-passwords.ts';
 import { MIGRATIONS } from '../metadata/migrations.ts';
 import { emptyDatabase } from '../metadata/postgres-schema.ts';
 import { openRowsAdvice } from './restricting.ts';
@@ -223,6 +224,9 @@ for (const login of ['no login', 'a personal login', "the role's password"] as c
       await api.ok(200, 'GET', `${uri}&shared=${login !== 'a personal login'}`, undefined, key.headers);
     assert.equal(isUsedByOutsider(metadata, metadata.byId('branches', main)!), login !== 'no login');
     await createWithSql('bi');
+    await createWithSql('dropped');
+    await control.context.computeAdmin.changeCatalog(endpoint, { kind: 'drop-role', name: 'dropped' });
+    await control.endpoints.catalogSync.look(main);
     await api.ok(201, 'POST', `${path}/roles`, { role: { name: 'generated' } });
     await control.operations.idle();
     const before = control.catalog.roles(main).map((role) => role.scram_verifier);
@@ -231,5 +235,6 @@ for (const login of ['no login', 'a personal login', "the role's password"] as c
     const replaced = control.catalog.roles(main).filter((role) => !before.includes(role.scram_verifier));
     const expected = { 'no login': [], 'a personal login': ['bi'], "the role's password": ['bi', 'stratadb_owner'] };
     assert.deepEqual(replaced.map(({ name }) => name).toSorted(), expected[login]);
+    assert.equal(isWithdrawnEverywhere(metadata, project, 'verifier of dropped'), login !== 'no login');
   });
 }

@@ -11,7 +11,13 @@ import { quoteForShell } from '../../base/format.ts';
 import type { Access } from '../access/access.ts';
 import { exposureOf } from '../access/exposure.ts';
 import { ancestorsOf, holdersOf, rootOf } from '../access/lineage.ts';
-import { hasOutsiders, isUsedByOutsider, losesPasswords, rolesKnownToOutsiders } from '../access/outsiders.ts';
+import {
+  hasOutsiders,
+  isUsedByOutsider,
+  losesPasswords,
+  rolesKnownToOutsiders,
+  withdrawDormantPasswords,
+} from '../access/outsiders.ts';
 import { isStrict, originalsOf, restrictCopies } from '../access/restriction.ts';
 import { requireCaller } from '../core/caller.ts';
 import { requireAccepted } from '../core/consent.ts';
@@ -62,6 +68,7 @@ export async function restrictBranch(
     const known = options.keep_passwords || losesPasswords(metadata, row) ? [] : knownLogins(metadata, row, logins());
     const open = options.keep_open ? [] : relativesOf(metadata, catalog, row).withRows.filter(isLive);
     requireConsent(metadata, row, open, known, isSideEffect);
+    withdrawDormantPasswords(metadata, row);
     const followers = isStrict(metadata, row.project_id) ? open : [];
     for (const { id } of followers) metadata.update('branches', id, { restricted: 1, restricted_by: row.id });
     restrictCopies(metadata, row.project_id);
