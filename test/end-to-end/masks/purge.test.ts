@@ -42,7 +42,7 @@ test('a purge destroys every holder of exposed rows, and nothing from before or 
     new Client(withoutVerification(each)).on('error', () => {}),
   );
   for (const each of sessions) assert(JSON.stringify(await (await each.connect()).query(ALL_USERS)).includes(MARKER));
-  assert.match(await shop.failure('masks purge safe'), /users\.ssn\n.*deleted +deleted branch.*pass --yes/s);
+  assert.match(await shop.failure('masks purge safe'), /users\.ssn\n.*deleted +deleted branch.*add --yes/s);
   const { destroyed } = JSON.parse(await shop.cli('masks purge safe --yes -o json')) as MaskPurge;
   assert.deepEqual(
     destroyed.map(({ kind, name }) => `${kind} ${name.split('_')[0]}`),
