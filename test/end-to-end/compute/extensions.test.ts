@@ -196,7 +196,7 @@ describe('pg_cron runs jobs without superuser rights, and not on child branches'
     const { stdout } = await platform.cli(['connection-string', 'separate']);
     const yearly = `FROM cron.job WHERE schedule = '0 0 1 1 *'`;
     assert.equal(await platform.psql(`SELECT jobname ${yearly}`, stdout.trim()), 'plain');
-    await platform.cli(['branches', 'merge', 'separate']);
+    await platform.cli(['branches', 'merge', 'separate', '--open']);
     assert.equal(await platform.psql(`SELECT cron.unschedule(jobid) ${yearly}`), 't\nt');
   });
 

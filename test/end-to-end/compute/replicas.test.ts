@@ -363,7 +363,7 @@ describe('a read replica follows its primary through suspends, crashes and resto
     await waitUntil(() => !existsSync(join(platform.dataDir, 'computes', replica.id)), 'its files are gone');
     assert(!platform.postmasters().some(({ dataDir }) => dataDir.includes(replica.id)));
     assert(!existsSync(platform.socketDirOf(replica.id)));
-    await assert.rejects(platform.psql('SELECT 1', uri), /no endpoint has the address/);
+    await assert.rejects(platform.psql('SELECT 1', uri), new RegExp(`endpoint "${replica.id}" does not exist`));
   });
 });
 

@@ -231,7 +231,7 @@ describe('native code in a compute', { skip }, () => {
     const { directory: lender } = await instanceOf(uris.restricted);
     const canRead = () => platform.psql(`SELECT probe('read', '${lender}') = 0`, uri);
     assert.equal(await canRead(), 't');
-    await cli('branches', 'unrestrict', '--unprotect', '--yes');
+    await cli('branches', 'unrestrict', '--unprotect', '--accept-open-rows', '--yes');
     assert.equal(await canRead(), 'f');
   });
 });
