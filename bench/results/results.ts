@@ -395,7 +395,7 @@ export const RESULTS = {
     rows: {
       '`bin/strata backup`, 836 MB': ['76 MB in 10 s; later backups 1 s'],
       'API request, metadata in Postgres': ['About 3 × the time with SQLite'],
-      '`npm test`': ['7 min 17 s'],
+      '`npm test`': ['2 min 40 s (0.20.0)'],
     },
     details: {
       '`--only masks-large-refresh`, 120,000 of 2 million rows': ['32 s on a busy machine'],
