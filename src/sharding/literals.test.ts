@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { test } from 'node:test';
 import type { A_Const } from 'libpg-query';
-import { rounds } from '../../test/extent.ts';
+import { rounds, scaled } from '../../test/extent.ts';
 import { findLiterals, type Literals, withMarkers } from './literals.ts';
 import { loadParser, parseStatements } from './parse.ts';
 import { seededRandom } from './plan/random-statements.test-data.ts';
@@ -82,7 +82,7 @@ function treeOf(sql: string, replace: (text: string) => string = (text) => text)
   }
 }
 
-test(`a statement parses the same after its literals are extracted and put back (seed ${SEED})`, async () => {
+test(`a statement parses the same after its literals are extracted and put back (seed ${SEED})`, scaled(), async () => {
   await loadParser();
   const random = seededRandom(SEED);
   const pick = (items: readonly string[]): string => items[random(items.length)]!;

@@ -55,5 +55,5 @@ export function nameOf({ file, major }: Job): string {
 }
 
 function hasSlowTests(file: string): boolean {
-  return /\b(slow|slowIf|scaled)\(/.test(readFileSync(file, 'utf8'));
+  return /^import \{.*\b(slow|slowIf|scaled)\b.*extent\.ts';$/m.test(readFileSync(file, 'utf8'));
 }
