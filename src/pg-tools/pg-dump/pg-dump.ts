@@ -15,6 +15,11 @@ import { lendSession, type RelayHooks } from './lent-session.ts';
 import type { PgDumpProgram } from './programs.ts';
 
 const STDERR_MAX = 4_000;
+/**
+ * Makes V8 optimize only the functions that stay busy in a long dump. With its default budget, the optimizing compiler
+ * takes more CPU time than the rest of a schema dump.
+ */
+const LATE_OPTIMIZATION = '--wasm-tiering-budget=1000000000';
 
 export interface DumpRequest {
   readonly program: PgDumpProgram;
@@ -106,7 +111,7 @@ function startBundled(
   serve: (socket: Duplex) => void,
 ): StartedDump {
   const script = join(import.meta.dirname, 'wasm-program.ts');
-  const child = spawn(process.execPath, [...process.execArgv, script, ...options, '--host=/'], {
+  const child = spawn(process.execPath, [...process.execArgv, LATE_OPTIMIZATION, script, ...options, '--host=/'], {
     ...SPAWN_OPTIONS,
     stdio: ['ignore', 'pipe', 'pipe', 'pipe'],
     env: { ...withoutPgVariables(environment), PGDATABASE: database },
