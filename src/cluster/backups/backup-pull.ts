@@ -67,7 +67,7 @@ function remoteSource(api: BackupApi, { files }: BackupKeys): BackupSource {
       return copy.branches.map(({ layout, ...branch }) => ({
         timelineId: branch.timeline_id,
         isReady: branch.is_ready,
-        mergedLsn: parseLsn(branch.merged_lsn),
+        recordedLsn: parseLsn(branch.merged_lsn),
         ...(layout && { layout: { homeTimelineId: layout.home_timeline_id, version: layout.version } }),
       }));
     },

@@ -111,10 +111,10 @@ function clusterSource(options: BackupServiceOptions): ClusterBackupSource {
 
 async function readMetadata(source: BackupSource, scratchPath: string): Promise<BackupMetadata> {
   try {
-    const branches = (await source.copyState(scratchPath)).map(({ timelineId, isReady, mergedLsn, layout }) => ({
+    const branches = (await source.copyState(scratchPath)).map(({ timelineId, isReady, recordedLsn, layout }) => ({
       timeline_id: timelineId,
       is_ready: isReady,
-      merged_lsn: formatLsn(mergedLsn),
+      merged_lsn: formatLsn(recordedLsn),
       ...(layout && { layout: { home_timeline_id: layout.homeTimelineId, version: layout.version } }),
     }));
     const compressed = await promisify(gzip)(await readFile(scratchPath));

@@ -10,6 +10,17 @@ import { Settings } from './settings.ts';
 import { copyMetadata } from './metadata-copy.ts';
 import { Metadata, STATE_FILE_NAME, type BranchRow } from './metadata.ts';
 
+test('a backup needs a timeline up to the replacement of its inherited passwords', async (context) => {
+  const directory = mkdtempSync(join(tmpdir(), 'strata-copy-'));
+  context.after(() => rmSync(directory, { recursive: true }));
+  await using world = new World();
+  const { branch } = await world.control.projects.create({});
+  await world.control.operations.idle();
+  world.metadata.update('branches', branch.id, { passwords_lsn: 4096 });
+  const [timeline] = await copyMetadata(world.metadata, join(directory, STATE_FILE_NAME));
+  assert.equal(timeline?.recordedLsn, 4096);
+});
+
 test('a metadata backup omits the object store and safekeepers, and disables subscriptions', async () => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-copy-'));
   await using world = new World();
@@ -29,7 +40,7 @@ test('a metadata backup omits the object store and safekeepers, and disables sub
   const path = join(directory, STATE_FILE_NAME);
   for (let count = 0; count < 2; count++) {
     const timelines = await copyMetadata(world.metadata, path);
-    assert.deepEqual(timelines, [{ timelineId: branch.timeline_id, isReady: true, mergedLsn: 0 }]);
+    assert.deepEqual(timelines, [{ timelineId: branch.timeline_id, isReady: true, recordedLsn: 0 }]);
   }
   assert.deepEqual(readdirSync(directory), [STATE_FILE_NAME]);
   assert.equal(statSync(path).mode & 0o777, 0o600);

@@ -23,10 +23,11 @@ export interface BranchTimeline {
   /** True if the branch is ready and not deleted. If false, storage may no longer have its timeline. */
   readonly isReady: boolean;
   /**
-   * The highest LSN of this timeline that the record of a merge or of a masked refresh refers to. A platform backup
-   * must include the timeline up to this LSN. Otherwise its metadata would list changes that the backup lacks.
+   * The highest LSN of this timeline at which the metadata records a merge, a masked refresh, a move of sequences or
+   * the replacement of inherited credentials. A platform backup must include the timeline up to this LSN. Otherwise its
+   * metadata would list changes that the backup lacks.
    */
-  readonly mergedLsn: number;
+  readonly recordedLsn: number;
   /**
    * Set if the timeline is one of the shards in a branch's most recent shard layout. That includes the home shard, and
    * applies even if the branch is no longer sharded. The fields identify the layout.
@@ -55,10 +56,14 @@ export async function copyMetadata(metadata: Metadata, path: string): Promise<Br
     renewSafekeepers(statements);
     copy.exec('COMMIT');
     const layouts = layoutsByBranch(statements);
-    timelines = statements.all(branchesWithMergedLsn()).map((row) => ({
+    timelines = statements.all(branchesWithLsns()).map((row) => ({
       timelineId: row.timeline_id,
       isReady: row.state === 'ready' && row.deleted_at === null,
-      mergedLsn: Math.max(row.from_lsn ?? 0, row.into_lsn ?? 0, row.masked_lsn ?? 0, row.refreshed_lsn ?? 0),
+      recordedLsn: Math.max(
+        row.passwords_lsn,
+        row.isolated_lsn,
+        ...[row.from_lsn, row.into_lsn, row.masked_lsn, row.refreshed_lsn, row.moved_lsn].map((lsn) => lsn ?? 0),
+      ),
       ...(layouts.has(row.id) && { layout: layouts.get(row.id)! }),
     }));
   } finally {
@@ -87,12 +92,19 @@ function layoutsByBranch(copy: SqliteStatements): Map<string, NonNullable<Branch
   );
 }
 
-function branchesWithMergedLsn() {
+function branchesWithLsns() {
   return db.selectFrom('branches').select((eb) => [
     'id',
     'timeline_id',
     'state',
     'deleted_at',
+    'passwords_lsn',
+    'isolated_lsn',
+    eb
+      .selectFrom('ids_moves')
+      .select(({ fn }) => fn.max('lsn').as('lsn'))
+      .whereRef('ids_moves.timeline_id', '=', 'branches.timeline_id')
+      .as('moved_lsn'),
     eb
       .selectFrom('merges')
       .select(({ fn }) => fn.max('from_lsn').as('lsn'))

@@ -22,6 +22,7 @@ interface Branch {
   shards: string[];
   removed: string[];
   version: number;
+  recordedLsn: number;
   upload(name: string, lsn: number): Promise<void>;
 }
 
@@ -42,8 +43,8 @@ async function backUp(
     const timeline = { ...own, ...lsns, pgVersion: 17, ancestor: undefined, layers: [] } as const;
     await store.put(indexObjectName(own), encodeRemoteIndex({ ...own, timeline, layers: [] }));
   };
-  const branch: Branch = { shards: ['a', 'b'], removed: [], version: 1, upload };
-  const row = (name: string) => ({ timelineId: idOf(name), isReady: true, mergedLsn: 0 });
+  const branch: Branch = { shards: ['a', 'b'], removed: [], version: 1, recordedLsn: 0, upload };
+  const row = (name: string) => ({ timelineId: idOf(name), isReady: true, recordedLsn: branch.recordedLsn });
   const source: BackupSource = {
     store,
     readKeys: async () => new Map(),
@@ -82,6 +83,10 @@ async function backUp(
 
 test('all shards of a branch are backed up at one consistent point', async (context) => {
   assert.deepEqual(await backUp(context, () => {}), { a: 1, b: 1 });
+});
+
+test('a backup captures a branch again if the metadata records a change after the captured point', async (context) => {
+  assert.deepEqual(await backUp(context, (branch) => (branch.recordedLsn = 2)), { a: 2, b: 2 });
 });
 
 test('a backup captures all shards again if one uploads a newer index during the capture', async (context) => {

@@ -100,13 +100,15 @@ export class BackupRun {
   async run(): Promise<BackupContent> {
     this.#stored = await this.#target.openLayers();
     this.#layers = new BackupLayers(this.#source.store, this.#target.incoming, this.#stored, this.#signal);
-    const mergedLsns = new Map<string, number>();
+    const recordedLsns = new Map<string, number>();
     for (;;) {
       const branches = await this.#source.copyState(join(this.#target.partial, STATE_FILE_NAME));
-      for (const { timelineId, mergedLsn, layout } of branches) {
+      for (const { timelineId, recordedLsn, layout } of branches) {
         if (!isDeepStrictEqual(layout, this.#layouts.get(timelineId))) this.#taken.delete(timelineId);
-        if (mergedLsn > (mergedLsns.get(timelineId) ?? 0)) this.#taken.delete(timelineId);
-        mergedLsns.set(timelineId, mergedLsn);
+        const takenLsn = this.#taken.get(timelineId)?.index.timeline.diskConsistentLsn ?? 0;
+        if (recordedLsn > (recordedLsns.get(timelineId) ?? 0) && recordedLsn >= takenLsn)
+          this.#taken.delete(timelineId);
+        recordedLsns.set(timelineId, recordedLsn);
       }
       this.#layouts = new Map(branches.map(({ timelineId, layout }) => [timelineId, layout]));
       const timelineIds = branches.map(({ timelineId }) => timelineId);

@@ -301,7 +301,7 @@ test('a backup must include a masked branch and its source up to the last record
   const sourceLsn = write();
   await refresh();
   const timelines = await copyMetadata(api.world.metadata, join(api.world.dataDirectory, 'copy.db'));
-  const lsnOf = (id?: string) => timelines.find(({ timelineId }) => timelineId === row(id).timeline_id)!.mergedLsn;
+  const lsnOf = (id?: string) => timelines.find(({ timelineId }) => timelineId === row(id).timeline_id)!.recordedLsn;
   assert.deepEqual([lsnOf(main.branch), lsnOf()], [sourceLsn, await head()]);
 });
 
