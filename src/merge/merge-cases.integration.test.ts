@@ -1009,6 +1009,12 @@ const REFUSED_SCHEMAS: Readonly<Record<string, RefusedCase>> = {
     theirs: 'ALTER TABLE ONLY t DROP a',
     conflicts: ['schema a'],
   },
+  'the source cannot drop an attribute that the target has new values in': {
+    base: COMPOSITE,
+    theirs: 'ALTER TYPE c DROP ATTRIBUTE y',
+    ours: 'UPDATE t SET a = ARRAY[(1, 2)::c]',
+    conflicts: ['schema y'],
+  },
   'the source cannot drop a column that a new child table in the target has values in': {
     base: HEIR,
     theirs: 'ALTER TABLE t DROP a',
