@@ -123,8 +123,6 @@ export class Control implements WakeService, WalKeys {
   readonly quotaReport: QuotaReport;
   readonly context: ControlContext;
   readonly dueWork: ScheduledJobs;
-  /** Makes each project's merges run one at a time. Keyed by project. */
-  readonly merges = new KeyedMutex();
   /** Makes each project's calls of the SQL diff functions run one at a time. Keyed by project. */
   readonly questions = new KeyedMutex();
   readonly pastBranches: PastBranches;

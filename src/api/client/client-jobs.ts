@@ -1,19 +1,21 @@
 /** Records the jobs that a command runs itself as operations, so that others can see and cancel them. */
 import { randomUUID } from 'node:crypto';
-import { toStrataError } from '../../base/errors.ts';
+import { publicCode, toStrataError } from '../../base/errors.ts';
 import { Job, type JobRunner } from '../jobs/job.ts';
 import type { ApiClient, RequestTimeout } from './api-client.ts';
 
 const HEARTBEAT_MS = 1000;
 const TEXT_LENGTH_MAX = 1000;
 
-/** The work continues if the platform cannot record it, as a platform of an earlier release cannot. */
+/** The work continues if the platform cannot record it, but not if another job excludes it. */
 export function clientJobs(api: ApiClient<RequestTimeout>): JobRunner<'dump_import' | 'backup'> {
   return {
     async perform(kind, { branchId }, work) {
       const begun = await api
         .request('POST /operations', { body: { kind, branch_id: branchId } })
-        .catch(() => undefined);
+        .catch((error: unknown) => {
+          if ((error as { code?: string }).code === publicCode('locked')) throw error;
+        });
       const job = new Job(begun?.operation.id ?? randomUUID());
       if (begun === undefined) return work(job);
       let isCancelling = false;

@@ -12,6 +12,10 @@ export interface JobRefs {
   readonly projectId?: string;
   readonly branchId?: string;
   readonly endpointId?: string;
+  /** The branches that the job locks. The default is its branch. */
+  readonly lockedIds?: readonly string[];
+  /** The source of a merge, which is locked in the mode `compare`. */
+  readonly sourceId?: string;
   /** The name under which the job is listed. The default is the label of its branch. */
   readonly label?: string;
 }

@@ -45,7 +45,6 @@ import { homeOf, isShard, retainedShards, updateShardsOf } from '../metadata/sha
 import { RestrictedRows } from './restricted-rows.ts';
 import { ShardCopies } from './shard-copies.ts';
 import { type CopyPoint, ShardCuts } from './shard-cuts.ts';
-import { ShardLocks } from './shard-locks.ts';
 import { insertBranch, readyFrom, startingAt } from './branch-row.ts';
 import { BranchPoints, type PointOptions } from './branch-points.ts';
 import { assertMayExpire, expiryAt } from './branch-expiry.ts';
@@ -106,7 +105,6 @@ export class Branches {
   readonly #endpoints: Endpoints;
   readonly points: BranchPoints;
   readonly restrictedRows: RestrictedRows;
-  readonly shardLocks = new ShardLocks();
   readonly shardCuts: ShardCuts;
   readonly shardCopies: ShardCopies;
   readonly temporary: TemporaryBranches;
@@ -123,7 +121,7 @@ export class Branches {
     this.#endpoints = endpoints;
     this.points = new BranchPoints(context);
     this.restrictedRows = new RestrictedRows(context, catalog, endpoints);
-    this.shardCuts = new ShardCuts(context, endpoints, this.points, this.shardLocks);
+    this.shardCuts = new ShardCuts(context, endpoints, this.points);
     this.shardCopies = new ShardCopies(context, catalog, endpoints);
     this.temporary = new TemporaryBranches(context, (branch) => this.remove(branch));
   }
@@ -223,7 +221,7 @@ export class Branches {
   /** Returns the branch, or throws `locked` while it is being created or any kind of restore is running. */
   changeable(projectId: string, branchId: string): BranchRow {
     const branch = this.ready(projectId, branchId);
-    this.#endpoints.catalogSync.locks.refuseRestored(branch);
+    this.#context.operations.locks.check('change', { branchId });
     return branch;
   }
 
@@ -423,7 +421,7 @@ export class Branches {
   deletable(projectId: string, branchId: string, access?: Access): BranchRow {
     const row = this.get(projectId, branchId);
     this.#refuseDelete(row, access);
-    this.shardLocks.rejectBusy(row);
+    this.#context.operations.locks.check('deletion', { branchId });
     this.reassignChildren(row);
     return row;
   }

@@ -64,7 +64,7 @@ export function changeCatalog(
   also?: () => void,
 ): Promise<string> {
   const { metadata, computeAdmin } = context;
-  const { shardLocks } = branches;
+  const { locks } = context.operations;
   const apply = async (): Promise<string> => {
     const home = branches.changeable(projectId, id);
     requireAllowed(metadata, home, 'change_catalog');
@@ -78,6 +78,6 @@ export function changeCatalog(
     };
     return endpoints.catalogSync.changeCatalog(home, run, also);
   };
-  const isSharded = shardLocks.hasOperation(id) || currentLayout(metadata, branches.changeable(projectId, id));
-  return isSharded ? shardLocks.holdingLayout(id, apply) : apply();
+  const isSharded = locks.has('reshard', id) || currentLayout(metadata, branches.changeable(projectId, id));
+  return isSharded ? locks.hold('layout', { branchId: id }, apply) : apply();
 }

@@ -35,7 +35,7 @@ async function provide(parts: BranchParts, branch: BranchRow, names: readonly st
   const prepared = await Promise.all(lacking().map(({ name }) => prepareRole(name)));
   if (prepared.length === 0) return [];
   const roles = context.metadata.transaction(() => {
-    endpoints.catalogSync.locks.refuseRestored(branch);
+    context.operations.locks.check('change', { branchId: branch.id });
     // A concurrent request may have provided a password meanwhile.
     const needed = prepared.filter(({ name }) => lacking().some((role) => role.name === name));
     for (const role of needed) catalog.setPassword(branch, role, true);

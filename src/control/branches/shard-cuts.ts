@@ -29,7 +29,6 @@ import {
   type PointOptions,
   restrictedHistory,
 } from './branch-points.ts';
-import type { ShardLocks } from './shard-locks.ts';
 
 const HOLD_ATTEMPTS = 5;
 
@@ -61,13 +60,11 @@ export class ShardCuts {
   readonly #context: ControlContext;
   readonly #endpoints: Endpoints;
   readonly #points: BranchPoints;
-  readonly #locks: ShardLocks;
 
-  constructor(context: ControlContext, endpoints: Endpoints, points: BranchPoints, locks: ShardLocks) {
+  constructor(context: ControlContext, endpoints: Endpoints, points: BranchPoints) {
     this.#context = context;
     this.#endpoints = endpoints;
     this.#points = points;
-    this.#locks = locks;
   }
 
   /**
@@ -142,7 +139,7 @@ export class ShardCuts {
     return inOrder.reduceRight(
       (inner, { id }) =>
         () =>
-          this.#locks.holdingLayout(id, inner),
+          this.#context.operations.locks.hold('layout', { branchId: id }, inner),
       attempts,
     )();
   }

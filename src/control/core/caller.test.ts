@@ -50,7 +50,7 @@ test('a queued merge fails as soon as its source is restricted', async () => {
   const { metadata, control } = api.world;
   const own = await addBranch(api, project, { parent_id: staging.branch }, developer);
   const earlier = Promise.withResolvers<void>();
-  const turn = control.merges.run(project, () => earlier.promise);
+  const turn = control.operations.locks.hold('merge_record', { projectId: project }, () => earlier.promise);
   const queued = Promise.withResolvers<void>();
   metadata.watch((changes) => changes.some(({ table }) => table === 'operations') && queued.resolve());
   const body = { merge: { source_branch_id: staging.branch } };

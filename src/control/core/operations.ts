@@ -7,6 +7,8 @@
  * then marks the row `finished` or `failed` in the same transaction as the resulting metadata updates. `perform` does
  * both, for a job that writes no metadata beforehand.
  *
+ * A job claims the locks of its kind with its row, waits for its turn in `run`, and releases them when the row closes.
+ *
  * A job that can be cancelled runs only as long as its caller has the rights that the request used. They are checked
  * whenever the metadata behind them changes, and before each step and the commit, because a key also expires.
  */
@@ -21,6 +23,7 @@ import { IS_UNFINISHED } from '../metadata/conditions.ts';
 import { db, lit } from '../metadata/query.ts';
 import { type Caller, currentCaller, denialOf } from './caller.ts';
 import { newOperationId } from './ids.ts';
+import { JobLocks } from './job-locks.ts';
 import { type Page, type PageRequest, decodeCursor, encodeCursor } from './pagination.ts';
 import type { OperationRow, Metadata } from '../metadata/metadata.ts';
 
@@ -44,6 +47,7 @@ export interface OperationOutcome<T> {
 }
 
 export class Operations implements JobRunner {
+  readonly locks: JobLocks;
   readonly #metadata: Metadata;
   readonly #now: () => number;
   readonly #log: Logger;
@@ -56,6 +60,7 @@ export class Operations implements JobRunner {
   #nextDeletionAtMs = 0;
 
   constructor(metadata: Metadata, now: () => number, log: Logger) {
+    this.locks = new JobLocks(metadata);
     this.#metadata = metadata;
     this.#now = now;
     this.#log = log;
@@ -64,7 +69,10 @@ export class Operations implements JobRunner {
     });
   }
 
-  /** Inserts the operation's row. Call it in the transaction that records the change in the metadata. */
+  /**
+   * Inserts the operation's row, or throws `locked` if running work excludes it. Call it in the transaction that
+   * records the change in the metadata.
+   */
   begin(kind: JobKind, refs: JobRefs, status: 'running' | 'finished' = 'running'): string {
     return this.#insert(kind, JOB_KINDS[kind].action, refs, status);
   }
@@ -81,6 +89,7 @@ export class Operations implements JobRunner {
   }
 
   #insert(kind: JobKind, action: OperationAction, refs: JobRefs, status: OperationRow['status']): string {
+    this.locks.check(kind, refs);
     const now = this.#now();
     const id = newOperationId();
     const branch = this.#metadata.byId('branches', refs.branchId ?? null);
@@ -101,7 +110,9 @@ export class Operations implements JobRunner {
       created_at: now,
       updated_at: now,
     });
-    if (status === 'running') this.#bindToCaller(id, kind);
+    if (status !== 'running') return id;
+    this.#metadata.afterCommit(() => this.locks.claim(id, kind, refs));
+    this.#bindToCaller(id, kind);
     return id;
   }
 
@@ -111,6 +122,8 @@ export class Operations implements JobRunner {
     for (let attempt = 0; ; attempt++) {
       let result: T;
       try {
+        const turn = this.locks.turn(id, job.signal);
+        if (turn !== undefined) await turn;
         if (isPausable) await this.#pause(id, 'start');
         result = await work(job);
         job.isCommitted = true;
@@ -125,12 +138,15 @@ export class Operations implements JobRunner {
           // start recovers it.
           throw error;
         }
+        // Release the locks even if the metadata cannot be written.
+        this.locks.release(id);
         this.#metadata.transaction(() => {
           this.fail(id, error.message);
           outcome.onFailed?.(error);
         });
         throw error;
       }
+      this.locks.release(id);
       this.#metadata.transaction(() => {
         this.finish(id);
         outcome.onFinished?.(result);
@@ -244,6 +260,7 @@ export class Operations implements JobRunner {
 
   finish(id: string): void {
     this.#jobs.delete(id);
+    this.locks.release(id);
     this.#metadata.update('operations', id, {
       status: 'finished',
       error: null,
@@ -254,6 +271,7 @@ export class Operations implements JobRunner {
 
   fail(id: string, message: string): void {
     this.#jobs.delete(id);
+    this.locks.release(id);
     this.#metadata.run(
       countFailure(id).set({ status: 'failed', error: message, retry_at: null, updated_at: this.#now() }),
     );

@@ -7,14 +7,12 @@ import type { Job } from '../../api/jobs/job.ts';
 import type { ControlContext } from '../core/context.ts';
 import { servingShards } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { CatalogLocks } from './catalog-locks.ts';
 import type { CatalogObserver } from './catalog-observer.ts';
 import type { Catalog } from './catalog.ts';
 import type { EndpointLifecycle } from './endpoint-lifecycle.ts';
 import { type EndpointRecords, refsOf } from './endpoint-records.ts';
 
 export class CatalogSync {
-  readonly locks = new CatalogLocks();
   readonly #context: ControlContext;
   readonly #catalog: Catalog;
   readonly #records: EndpointRecords;
@@ -54,7 +52,7 @@ export class CatalogSync {
     };
     const run = () =>
       this.#lifecycle.withLock(endpoint?.id ?? branch.id, () => operations.run(operationId, apply, { onFinished }));
-    return this.locks.run(branch.id, run).then(() => this.#showToFollowers(branch.id));
+    return operations.locks.hold('catalog', { branchId: branch.id }, run).then(() => this.#showToFollowers(branch.id));
   }
 
   /**
@@ -68,7 +66,7 @@ export class CatalogSync {
     also: () => void = () => {},
   ): Promise<string> {
     const { metadata, operations } = this.#context;
-    return this.locks.run(branch.id, () =>
+    return operations.locks.hold('catalog', { branchId: branch.id }, () =>
       this.#lifecycle.withCompute(branch, async (endpoint) => {
         const found = await change(endpoint.id);
         return metadata.transaction(() => {
@@ -82,7 +80,8 @@ export class CatalogSync {
 
   /**
    * Stops the computes of the branches and their shards, runs `prepare`, and replaces their data with `change`, in one
-   * transaction. Changes to their roles and databases are rejected meanwhile.
+   * transaction. A change to their roles or databases would end up in the backup branch, so this waits for the running
+   * ones, and new ones are rejected meanwhile.
    */
   restoreStopped(branches: readonly BranchRow[], prepare: () => Promise<void>, change: () => void): Promise<void> {
     // Stop a branch's home shard last, to avoid a deadlock. Another shard that is starting might be waiting for the
@@ -90,7 +89,11 @@ export class CatalogSync {
     const all = [...branches.flatMap((home) => servingShards(this.#context.metadata, home)), ...branches];
     const branchIds = all.map(({ id }) => id);
     const commit = () => this.#context.metadata.transaction(change);
-    return this.locks.whileRestored(all.toReversed(), () => this.#lifecycle.changeStopped(branchIds, commit, prepare));
+    const { locks } = this.#context.operations;
+    return locks.hold('switch', { lockedIds: branchIds.toReversed() }, async () => {
+      await Promise.all(branchIds.map((branchId) => locks.hold('catalog', { branchId }, () => Promise.resolve())));
+      await this.#lifecycle.changeStopped(branchIds, commit, prepare);
+    });
   }
 
   /** Runs `restoreStopped` as the step `switch` of a job. Its transaction is the job's point of no return. */

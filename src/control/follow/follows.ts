@@ -44,8 +44,6 @@ export class Follows {
   readonly records: FollowRecords;
   readonly reconciler: FollowReconciler;
   readonly #parts: FollowParts;
-  /** The request that is changing each project's follow, by project ID. */
-  readonly #busy = new Map<string, string>();
 
   constructor(parts: FollowParts) {
     this.#parts = parts;
@@ -126,7 +124,7 @@ export class Follows {
     }
     const left = text === undefined ? [] : await this.#changeSource(projectId, { ...request, connection_string: text });
     if (jobs === undefined) return left;
-    await this.#exclusively(projectId, 'a change of the number of jobs', (row, branch) =>
+    await this.#exclusively(projectId, (row, branch) =>
       this.#withEngineStopped(row, branch, async () => this.records.update(row.id, { copy_jobs: jobs })),
     );
     return left;
@@ -134,7 +132,7 @@ export class Follows {
 
   /** Stores another address or password for the same database. Resolves to what is left on the previous server. */
   #changeSource(projectId: string, request: SourceRequest): Promise<Leftover[]> {
-    return this.#exclusively(projectId, 'a change of the source', async (row) => {
+    return this.#exclusively(projectId, async (row) => {
       const { readSourceConnection, sourceLabel, withSource, identifyServer, isOtherServer, readSlot } =
         await loadSourceCode();
       const old = this.records.sourceOf(row);
@@ -168,7 +166,7 @@ export class Follows {
 
   /** Starts a new copy in the background. `exclusions` replaces the previous ones. */
   copyAgain(projectId: string, exclusions: ExclusionNames | undefined, copyJobs?: number): Promise<Leftover[]> {
-    return this.#exclusively(projectId, 'a new copy', async (row, branch) => {
+    return this.#exclusively(projectId, async (row, branch) => {
       const { copy } = await this.#plan({
         source: this.records.sourceOf(row),
         method: row.method,
@@ -184,38 +182,38 @@ export class Follows {
   }
 
   /** Ends following only if the request accepts every note of the verification, such as a table that is left out. */
-  cutover(projectId: string, options: CutoverOptions, signal: AbortSignal) {
+  async cutover(projectId: string, options: CutoverOptions, signal: AbortSignal) {
     const consent = currentConsent();
-    return this.#exclusively(projectId, 'a cutover', async (row, branch) => {
-      const run = this.reconciler.runOf(row.id);
-      if (row.stopped_at !== null || run === undefined) {
-        const reason = row.stop_message ?? 'try again in a moment';
-        throw new StrataError('conflict', `cannot cut over, because following has stopped: ${reason}`);
-      }
-      if (row.copied_at === null) throw uncopiedError(branch);
-      return this.#parts.context.operations.perform('cutover', { projectId, branchId: branch.id }, async (job) => {
-        await job.step('verify');
-        if (row.method === 'physical') await checkContents(run, consent);
-        const withCopy: CutoverOptions['withCopy'] = (lsn, use) => this.#withCopy(branch, lsn, use);
-        const checkNotes = (notes: readonly string[]): void => {
-          run.cutoverNotes = notes;
-          requireAccepted(noteRisks(notes), consent);
-        };
-        const result = await run.cutover(
-          { ...options, ...(row.method === 'physical' && { withCopy, checkNotes }) },
-          // The engine reports from another process, so its calls arrive outside this request's context.
-          AsyncResource.bind((text: string) => {
-            job.progress = () => text;
-            reportProgress(text);
-          }),
-          AbortSignal.any([signal, job.signal]),
-        );
-        requireAccepted(noteRisks(result.notes), consent);
-        signal.throwIfAborted();
-        await job.step('switch');
-        await this.#withEngineStopped(row, branch, () => this.#makeWritable(row, branch, job, result.jobSettings));
-        return { ...result, left: await this.reconciler.settle(projectId) };
-      });
+    const { row, branch } = this.#following(projectId);
+    this.#parts.context.operations.locks.check('cutover', { branchId: branch.id });
+    const run = this.reconciler.runOf(row.id);
+    if (row.stopped_at !== null || run === undefined) {
+      const reason = row.stop_message ?? 'try again in a moment';
+      throw new StrataError('conflict', `cannot cut over, because following has stopped: ${reason}`);
+    }
+    if (row.copied_at === null) throw uncopiedError(branch);
+    return this.#parts.context.operations.perform('cutover', { projectId, branchId: branch.id }, async (job) => {
+      await job.step('verify');
+      if (row.method === 'physical') await checkContents(run, consent);
+      const withCopy: CutoverOptions['withCopy'] = (lsn, use) => this.#withCopy(branch, lsn, use);
+      const checkNotes = (notes: readonly string[]): void => {
+        run.cutoverNotes = notes;
+        requireAccepted(noteRisks(notes), consent);
+      };
+      const result = await run.cutover(
+        { ...options, ...(row.method === 'physical' && { withCopy, checkNotes }) },
+        // The engine reports from another process, so its calls arrive outside this request's context.
+        AsyncResource.bind((text: string) => {
+          job.progress = () => text;
+          reportProgress(text);
+        }),
+        AbortSignal.any([signal, job.signal]),
+      );
+      requireAccepted(noteRisks(result.notes), consent);
+      signal.throwIfAborted();
+      await job.step('switch');
+      await this.#withEngineStopped(row, branch, () => this.#makeWritable(row, branch, job, result.jobSettings));
+      return { ...result, left: await this.reconciler.settle(projectId) };
     });
   }
 
@@ -234,7 +232,7 @@ export class Follows {
    * cancelled instead.
    */
   unfollow(projectId: string): Promise<{ left: Leftover[]; isProjectDeleted: boolean }> {
-    return this.#exclusively(projectId, 'unfollow', async (row, branch) => {
+    return this.#exclusively(projectId, async (row, branch) => {
       await this.#withEngineStopped(row, branch, async () => {
         if (this.records.find(row.id)!.copied_at !== null) await this.#makeWritable(row, branch);
         else this.records.stop(row.id, 'cancelled', 'the copy was cancelled');
@@ -282,18 +280,16 @@ export class Follows {
     return row.method === 'logical' ? this.#parts.endpoints.lifecycle.temporary.withWriter(branch, paused) : paused();
   }
 
-  async #exclusively<T>(
-    projectId: string,
-    what: string,
-    work: (row: FollowRow, branch: BranchRow) => Promise<T>,
-  ): Promise<T> {
+  async #exclusively<T>(projectId: string, work: (row: FollowRow, branch: BranchRow) => Promise<T>): Promise<T> {
+    const { row, branch } = this.#following(projectId);
+    return this.#parts.context.operations.locks.hold('follow_change', { branchId: branch.id }, () => work(row, branch));
+  }
+
+  #following(projectId: string): { row: FollowRow; branch: BranchRow } {
     const row = this.get(projectId);
     const branch = this.records.branchOf(row)!;
     if (row.ended_at !== null) throw new StrataError('conflict', `branch ${branch.name} no longer follows its source`);
-    const other = this.#busy.get(projectId);
-    if (other !== undefined) throw new StrataError('locked', `${other} is in progress for branch ${branch.name}`);
-    this.#busy.set(projectId, what);
-    return work(row, branch).finally(() => this.#busy.delete(projectId));
+    return { row, branch };
   }
 
   async #check(request: CheckRequest): Promise<CheckResult> {

@@ -68,9 +68,7 @@ export async function restoreBranch(
   const operationId = metadata.transaction(() => {
     const current = parts.branches.refuseReplaced(branch);
     const currentSource = parts.branches.refuseReplaced(source);
-    // Reject the request while a snapshot restore of the branch is running.
-    parts.endpoints.catalogSync.locks.refuseRestored(current);
-    parts.branches.shardLocks.rejectBusy(current);
+    parts.branches.changeable(projectId, current.id);
     parts.branches.refuseNameInUse(projectId, name);
     const secrets = secretsAt(metadata, source, point);
     metadata.insert('branches', {
@@ -99,7 +97,7 @@ export async function restoreBranch(
       restored_at: null,
     });
     // Recovery finds the restore through its backup branch, but users look for the branch that they restore.
-    return operations.begin('restore', { projectId, branchId: id, label: current.name });
+    return operations.begin('restore', { projectId, branchId: id, label: current.name, lockedIds: [current.id] });
   });
   await finishRestore(parts, operationId, id);
   return {

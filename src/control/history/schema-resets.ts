@@ -36,7 +36,6 @@ export async function resetSchema(
   const { metadata, operations, storage } = context;
   const { project_id: projectId } = branch;
   branches.refuseNameInUse(projectId, backupName);
-  branches.shardLocks.rejectBusy(branch);
   return operations.perform('schema_reset', { projectId, branchId: branch.id }, async (job) => {
     await Promise.all([source, branch].map(({ id }) => endpoints.catalogSync.look(id)));
     const { lsn } = await branches.points.find(source, {});
@@ -55,7 +54,6 @@ export async function resetSchema(
     metadata.update('branches', id, { ancestor_lsn: await storage.headLsn(timelineId) });
     const endWrites = () => branches.shardCopies.endWrites(branch);
     await endpoints.catalogSync.switchData(job, [branches.refuseReplaced(branch)], endWrites, () => {
-      branches.shardLocks.rejectBusy(branch);
       if (!keepsOutbound(metadata, row(branch.id), source)) endOutbound(metadata, row(branch.id));
       exchangeHidden(parts, branch, id, backupName, 0);
       metadata.update('branches', branch.id, { init_source: 'schema-only', schema_source_id: source.id, ids_ahead: 0 });

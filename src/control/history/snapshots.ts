@@ -147,11 +147,10 @@ export class Snapshots {
     // deleted branch can therefore still be restored into a new branch.
     if (isFinal || options.target_branch_id !== undefined) this.#parts.branches.ready(project.id, targetId);
     if (isFinal) {
-      const target = this.#parts.branches.get(project.id, targetId);
-      this.#parts.endpoints.catalogSync.locks.refuseRestored(target);
-      this.#parts.branches.shardLocks.rejectBusy(target);
+      const target = this.#parts.branches.changeable(project.id, targetId);
       requireAllowed(metadata, target, 'restore');
       rejectMerging(metadata, target);
+      operations.locks.check('finalize_restore', { branchId: targetId });
       this.#requireConsent(this.get(project.id, snapshotId), target);
     }
     const id = newBranchId();
@@ -220,8 +219,8 @@ export class Snapshots {
     requireAllowed(metadata, replaced, 'restore');
     this.#requireConsent(restored, replaced);
     this.#parts.branches.refuseNameInUse(project.id, name);
-    for (const each of [restored, replaced]) this.#parts.branches.shardLocks.rejectBusy(each);
-    return operations.perform('finalize_restore', { projectId: project.id, branchId }, async (job) => {
+    const refs = { projectId: project.id, branchId, lockedIds: [replaced.id, restored.id] };
+    return operations.perform('finalize_restore', refs, async (job) => {
       // Finalizing swaps the two branches' endpoints, and with them the computes' directories. So first send to the
       // safekeepers any WAL that exists only in those directories.
       const endWrites = async (): Promise<void> => {

@@ -13,7 +13,6 @@ import { hasMovingFilter, type MaskOutcome, type MaskProgress } from '../../api/
 import { type MaskRules, masksPhones, UNASSIGNED_PHONES } from '../../api/masks/rules.ts';
 import type { MaskRun } from '../../api/v2/masks/masks.ts';
 import type { EndpointOptions } from '../../api/v2/endpoints.ts';
-import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { quoteForShell } from '../../base/format.ts';
 import { protectionOf } from '../access/restriction.ts';
@@ -77,10 +76,6 @@ export interface RefreshOptions {
 
 export class MaskedBranches {
   readonly #parts: MaskParts;
-  /** Serializes the refreshes of each branch. */
-  readonly #locks = new KeyedMutex();
-  /** The running refreshes, by branch ID. */
-  readonly #running = new Map<string, Job>();
   #scheduledCount = 0;
   #isClosed = false;
 
@@ -161,16 +156,15 @@ export class MaskedBranches {
   /** Brings the branch up to date with its source, after any refresh of it that is already running. */
   async refresh({ project_id: projectId, id }: BranchRow, options: RefreshOptions = {}) {
     const { metadata, operations } = this.#parts.context;
-    const isFirst = this.refreshable(projectId, id).branch.state === 'init' && !this.#locks.isBusy(id);
+    const isFirst =
+      this.refreshable(projectId, id).branch.state === 'init' && !operations.locks.isQueueBusy('masks', id);
     const job = operations.job(operations.begin(isFirst ? 'mask_copy' : 'mask_refresh', { projectId, branchId: id }));
-    const inTurn = async () => {
-      await rollBack(this.#parts, this.refreshable(projectId, id).branch);
-      return this.#run(job, this.refreshable(projectId, id), options);
-    };
     // Neon's clients learn of a cancellation only from the branch's status, so their refresh must take its turn.
     const signal = metadata.byId('masking_rules', id)!.neon_rules === null ? job.signal : undefined;
     try {
-      return { run: await this.#locks.run(id, inTurn, signal), operationId: job.id };
+      await operations.locks.turn(job.id, signal);
+      await rollBack(this.#parts, this.refreshable(projectId, id).branch);
+      return { run: await this.#run(job, this.refreshable(projectId, id), options), operationId: job.id };
     } catch (error) {
       // A refresh that ends before its turn leaves the branch's status alone.
       if (operations.running(job.id) !== undefined) operations.fail(job.id, toStrataError(error).message);
@@ -194,13 +188,15 @@ export class MaskedBranches {
   look(): void {
     const { metadata, operations, now } = this.#parts.context;
     const all = maskedBranches(metadata);
-    for (const [id, running] of this.#running) {
+    for (const [id, running] of this.#refreshes()) {
       if (!all.some(({ branch }) => branch.id === id)) running.cancel(new StrataError('conflict', 'it was deleted'));
     }
     for (const { branch, mask } of all.toSorted((a, b) => (a.mask.started_at ?? 0) - (b.mask.started_at ?? 0))) {
-      if (this.#locks.isBusy(branch.id) || this.#isClosed) continue;
+      if (operations.locks.isQueueBusy('masks', branch.id) || this.#isClosed) continue;
       if (isUnsettled(metadata, branch)) {
-        const settled = this.#locks.run(branch.id, () => rollBack(this.#parts, branch));
+        const settled = operations.locks.hold('mask_rollback', { branchId: branch.id }, () =>
+          rollBack(this.#parts, branch),
+        );
         operations.inBackground(`rollback of a refresh of branch ${branch.id}`, settled);
         continue;
       }
@@ -223,7 +219,17 @@ export class MaskedBranches {
   /** Cancels the running refreshes. The next start of the platform repeats them. */
   close(): void {
     this.#isClosed = true;
-    for (const running of this.#running.values()) running.cancel(new StrataError('unavailable', INTERRUPTED));
+    for (const [, running] of this.#refreshes()) running.cancel(new StrataError('unavailable', INTERRUPTED));
+  }
+
+  /** Returns the running refreshes, each with the ID of its branch. */
+  #refreshes(): [string, Job][] {
+    const { operations } = this.#parts.context;
+    return operations.locks
+      .claims(({ queue }) => queue === 'masks')
+      .flatMap(({ refs, operationId: id, isWaiting }) =>
+        id && !isWaiting ? [[refs.branchId!, operations.job(id)]] : [],
+      );
   }
 
   #run(running: Job, masked: Masked, options: RefreshOptions): Promise<MaskRun> {
@@ -231,7 +237,6 @@ export class MaskedBranches {
     const { metadata, operations, now } = context;
     const { id } = masked.branch;
     metadata.update('masked_branches', id, { operation_id: running.id, started_at: now() });
-    this.#running.set(id, running);
     const work = async () => {
       const run = await this.#bringUpToDate(masked, options, running).catch(async (error: unknown) => {
         // If the rollback fails too, the periodic `look()` retries it.
@@ -242,11 +247,10 @@ export class MaskedBranches {
       if (run.method === 'copy') await endpoints.catalogSync.refreshOrWake(metadata.byId('branches', id)!);
       return run;
     };
-    const run = operations.run(running.id, work, {
+    return operations.run(running.id, work, {
       onFinished: () => this.#end(id),
       onFailed: (error) => this.#end(id, error, options.rules !== undefined),
     });
-    return run.finally(() => this.#running.delete(id));
   }
 
   /**

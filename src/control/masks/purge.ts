@@ -129,7 +129,7 @@ function holdersThroughMasks(metadata: Metadata, projectId: string, first: reado
 }
 
 /** Removes a branch permanently, and returns the ID of the deletion. Its remaining children move to its parent. */
-function remove({ context: { metadata }, branches }: MaskParts, { id }: BranchRow): string {
+function remove({ context: { metadata, operations }, branches }: MaskParts, { id }: BranchRow): string {
   const branch = metadata.byId('branches', id)!;
   if (hasUnknownKind(branch)) {
     throw new StrataError('conflict', `${branch.name} is of unknown kind, so nothing was destroyed: run strata doctor`);
@@ -138,7 +138,8 @@ function remove({ context: { metadata }, branches }: MaskParts, { id }: BranchRo
     const problem = `${labelOf(metadata, branch)} is still being created, so nothing was destroyed`;
     throw new StrataError('locked', `${problem}: try again in a moment`);
   }
-  if (branch.deleted_at === null) branches.shardLocks.rejectBusy(branches.ready(branch.project_id, id));
+  if (branch.deleted_at === null)
+    operations.locks.check('deletion', { branchId: branches.ready(branch.project_id, id).id });
   branches.reassignChildren(branch);
   return branches.remove(branch);
 }

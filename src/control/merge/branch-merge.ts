@@ -84,11 +84,9 @@ export async function mergeBranch(parts: MergeParts, asked: MergedPair, options:
   if (options.preview === true) return mergeAsAsked(parts, pair, options);
   const { operations, metadata } = parts.context;
   const isSwitch = options.undo === true ? undoableFastForward(metadata, pair) !== undefined : options.fast_forward;
-  const operationId = operations.begin(isSwitch ? 'fast_forward' : 'merge', { projectId, branchId: pair.branch.id });
-  // Serialize a project's merges. A merge that overlapped another, even in the opposite direction, would apply the same
-  // changes again.
-  const work = (job: Job) =>
-    parts.merges.run(projectId, () => mergeAsAsked(parts, readPair(), { ...options, job }), job.signal);
+  const refs = { projectId, branchId: pair.branch.id, sourceId: pair.source.id };
+  const operationId = operations.begin(isSwitch ? 'fast_forward' : 'merge', refs);
+  const work = (job: Job) => mergeAsAsked(parts, readPair(), { ...options, job });
   const onFinished = (merged: BranchMerge): void => {
     if (countConflicts(merged) > 0) operations.fail(operationId, conflictMessage(merged));
   };
@@ -131,7 +129,8 @@ function refuseRestored({ branches }: MergeParts, pair: MergedPair): void {
 async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeTerms): Promise<BranchMerge> {
   const { preview: isPreview = false, undo: isUndo = false } = options;
   if (options.reverted === undefined) checkTraits(parts, pair, options);
-  for (const each of [pair.source, pair.branch]) parts.branches.shardLocks.rejectBusy(each);
+  const { locks } = parts.context.operations;
+  if (isPreview) locks.check('preview', { branchId: pair.branch.id, sourceId: pair.source.id });
   const action = `merge ${pair.source.name} into ${pair.branch.name}`;
   const { points } = parts.branches;
   rejectMaskedRows(points, pair, options);
@@ -139,7 +138,7 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeT
   // Postgres version. Its history does not include the upgrades of the branch that it was copied from.
   const isCopy = points.schemaCopyOf(pair.source) !== undefined && pair.source.pg_version === pair.branch.pg_version;
   if (!isCopy) points.rejectAcrossUpgrade(pair.source, pair.branch, action, 'apply the changes with SQL instead');
-  if (!isPreview || !parts.merges.isBusy(pair.branch.project_id)) {
+  if (!isPreview || !locks.isQueueBusy('merges', pair.branch.project_id)) {
     for (const each of [pair.source, pair.branch]) await recordStarted(parts, each);
   }
   const { wakes } = parts.endpoints.lifecycle;

@@ -2,7 +2,6 @@
 import type { Job } from '../../api/jobs/job.ts';
 import type { MergeOutcome, RowMerge, Settlement } from '../../api/row-comparison.ts';
 import type { MergeOptions } from '../../api/v2/merges.ts';
-import type { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { CommitRange } from '../commits/resolve-commits.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
@@ -12,8 +11,6 @@ import type { Projects } from '../projects/projects.ts';
 /** The parts of the control plane that a merge uses. */
 export interface MergeParts extends DiffParts {
   readonly projects: Projects;
-  /** Serializes the merges of each project. */
-  readonly merges: KeyedMutex;
 }
 
 /** The options of a merge: those of the API request, plus internal ones that the control plane adds. */

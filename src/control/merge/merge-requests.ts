@@ -36,8 +36,6 @@ export type Requester = Pick<MergeRequestRow, 'requester_user_id' | 'requester_k
 
 export class MergeRequests {
   readonly #parts: MergeParts;
-  /** The IDs of the requests that this process is merging, which need no recovery. */
-  readonly #merging = new Set<string>();
 
   constructor(parts: MergeParts) {
     this.#parts = parts;
@@ -151,7 +149,11 @@ export class MergeRequests {
   async whileMerging<T>(request: MergeRequestRow, by: string, merge: () => Promise<T>): Promise<T> {
     this.requireOpen(request);
     changeStatus(this.#parts.context.metadata, request.id, 'open', { status: 'merging', closed_by: by });
-    this.#merging.add(request.id);
+    const { locks } = this.#parts.context.operations;
+    return locks.hold('approval', { branchId: request.branch_id }, () => this.#mergeAndSettle(request, merge));
+  }
+
+  async #mergeAndSettle<T>(request: MergeRequestRow, merge: () => Promise<T>): Promise<T> {
     try {
       return await merge();
     } catch (error) {
@@ -164,7 +166,6 @@ export class MergeRequests {
       // Update the merge request's status from the merge's outcome. A failure can be ignored here, because `look()`
       // tries again later and logs the error.
       await this.#settle(request).catch(() => {});
-      this.#merging.delete(request.id);
     }
   }
 
@@ -177,7 +178,7 @@ export class MergeRequests {
     for (const request of metadata.all(unfinishedRequests())) {
       const closure = closureOf(metadata, request, now());
       if (closure !== undefined) changeStatus(metadata, request.id, 'open', closure);
-      if (request.status !== 'merging' || this.#merging.has(request.id)) continue;
+      if (request.status !== 'merging' || operations.locks.has('approval', request.branch_id)) continue;
       const what = `recovery of merge request ${request.number} of project ${request.project_id}`;
       operations.attempt(what, RETRY_MS, () => this.#settle(request));
     }
@@ -188,9 +189,9 @@ export class MergeRequests {
    * and reopens the request if it did not.
    */
   async #settle({ id, project_id: projectId, branch_id: branchId }: MergeRequestRow): Promise<void> {
-    const { metadata } = this.#parts.context;
+    const { metadata, operations } = this.#parts.context;
     if (metadata.byId('merge_requests', id)?.status !== 'merging') return;
-    await this.#parts.merges.run(projectId, async () => {
+    await operations.locks.hold('merge_record', { projectId }, async () => {
       const branch = metadata.byId('branches', branchId);
       if (branch?.deleted_at !== null) return;
       await recordStarted(this.#parts, branch);

@@ -57,8 +57,8 @@ export function withOtherShards<T>(
   home: BranchRow,
   use: (shards: OtherShards) => Promise<T>,
 ): Promise<T> {
-  const { context, branches, endpoints } = parts;
-  return branches.shardLocks.step(home.id, () => {
+  const { context, endpoints } = parts;
+  return context.operations.locks.hold('shard_step', { branchId: home.id }, () => {
     const layout = currentLayout(context.metadata, home);
     if (layout === undefined) throw new StrataError('conflict', `branch ${home.name} is no longer sharded: try again`);
     const awake = servingShards(context.metadata, home).map(

@@ -4,7 +4,7 @@ import { type ShardedBranch, type ShardParts, rejectReplaced, runningWriterId } 
 /**
  * The home shard records the outcome of each two-phase commit. This deletes the records of the transactions that all
  * shards have finished. It does nothing unless all shards are running, which is the case right after a commit. Call it
- * through `shardLocks.step()`.
+ * as a `shard_step`.
  */
 export async function pruneDecisions(parts: ShardParts, { home, layout }: ShardedBranch): Promise<void> {
   const { computeShards } = parts.context;

@@ -98,7 +98,7 @@ async function storeStopped(parts: ShardParts, home: BranchRow, layout: () => La
     rejectReplaced(parts, home);
     insertLayout(metadata, layout());
   };
-  await parts.branches.shardLocks.holdingLayout(home.id, () =>
+  await parts.context.operations.locks.hold('layout', { branchId: home.id }, () =>
     parts.endpoints.lifecycle.changeStopped(
       [home.id],
       () => metadata.transaction(store),

@@ -80,7 +80,7 @@ export class ShardMonitor {
   }
 
   async poll(): Promise<void> {
-    const { context, branches, endpoints } = this.#parts;
+    const { context, endpoints } = this.#parts;
     const { metadata, computes } = context;
     if (!metadata.has(anyLayout())) return;
     for (const id of this.#endedMoves.keys()) if (computes.running(id) === undefined) this.#endedMoves.delete(id);
@@ -94,7 +94,7 @@ export class ShardMonitor {
         // Resolve prepared transactions even during a shard split or its undo, because that operation waits for them to
         // finish.
         ...(writerId && isShard(branch) ? [this.#once('end prepared transactions', branch, finishPrepared)] : []),
-        ...(branches.shardLocks.hasOperation(home.id) ? [] : [this.#repair(home, branch, writerId)]),
+        ...(context.operations.locks.has('reshard', home.id) ? [] : [this.#repair(home, branch, writerId)]),
       ];
     });
     await Promise.all(work);
@@ -172,7 +172,7 @@ export class ShardMonitor {
 
   /** Runs `work` under the branch's shard mutex, unless the shard left the layout while waiting for that mutex. */
   #step<T>(home: BranchRow, shard: BranchRow, work: (layout: Layout) => Promise<T>): Promise<T | undefined> {
-    return this.#parts.branches.shardLocks.step(home.id, async () => {
+    return this.#parts.context.operations.locks.hold('shard_step', { branchId: home.id }, async () => {
       const layout = this.#layoutOf(home, shard);
       return layout && work(layout);
     });

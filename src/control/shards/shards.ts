@@ -91,14 +91,14 @@ export class Shards {
    * that branch's endpoints was created or deleted.
    */
   async matchEndpoints(home: BranchRow): Promise<void> {
-    const { context, branches, endpoints } = this.#parts;
+    const { context, endpoints } = this.#parts;
     if (currentLayout(context.metadata, home) === undefined) return;
     endpoints.shards.createMissing(home);
     for (const endpoint of endpoints.shards.unneeded(home)) endpoints.lifecycle.remove(endpoint);
     // Do not send the shard layout to the computes if a shard operation is running. That operation sends it when it
     // ends.
-    if (branches.shardLocks.hasOperation(home.id)) return;
-    await branches.shardLocks.step(home.id, () =>
+    if (context.operations.locks.has('reshard', home.id)) return;
+    await context.operations.locks.hold('shard_step', { branchId: home.id }, () =>
       Promise.all(runningEndpoints(this.#parts, home).map(({ id }) => tryAssign(this.#parts, id))),
     );
   }
@@ -123,7 +123,7 @@ export class Shards {
   ): Promise<T> {
     const read = () => this.#parts.branches.changeable(projectId, branchId);
     return this.#parts.context.operations.perform(`shard_${name}`, { projectId, branchId: read().id }, (job) =>
-      this.#parts.branches.shardLocks.operation(branchId, name, () => work(read(), job), job.signal),
+      work(read(), job),
     );
   }
 }

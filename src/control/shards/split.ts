@@ -63,7 +63,9 @@ export async function splitShard(parts: ShardParts, sharded: ShardJob): Promise<
     const attempt = async (): Promise<Switched | Blocked> => {
       await sharded.job.step('drain');
       const row = (added ??= insertShard(parts, split));
-      const result = await parts.branches.shardLocks.holdingLayout(home.id, () => moveBuckets(parts, split, row));
+      const result = await parts.context.operations.locks.hold('layout', { branchId: home.id }, () =>
+        moveBuckets(parts, split, row),
+      );
       // Open transactions blocked this attempt to split, so the source shard will accept writes again. A new shard that
       // was already branched from the source shard would miss those writes, so discard it.
       if ('blockers' in result && parts.context.metadata.byId('branches', row.id)?.state !== 'init') {

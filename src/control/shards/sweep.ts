@@ -11,7 +11,7 @@ export function sweepShards(parts: ShardParts): void {
   for (const home of branchesWithLayouts(metadata)) removeOldLayouts(parts, home);
   for (const shard of metadata.all(db.selectFrom('branches').selectAll().where(IS_SHARD))) {
     const home = homeOf(metadata, shard);
-    if (home !== undefined && branches.shardLocks.hasOperation(home.id)) continue;
+    if (home !== undefined && context.operations.locks.has('reshard', home.id)) continue;
     if (home === undefined || isRemoved(home) || !isInLayout(metadata, shard)) {
       branches.remove(shard, ', an unused shard,');
     } else if (shard.deleted_at !== null && home.deleted_at === null) {

@@ -69,7 +69,7 @@ async function moveRows(parts: ShardParts, move: Move): Promise<Switched> {
     // have to wait for that.
     await storage.headLsn(target.branch.timeline_id);
     await catchUp(parts, move, token);
-    return parts.branches.shardLocks.holdingLayout(home.id, () => moveBuckets(parts, move, token));
+    return parts.context.operations.locks.hold('layout', { branchId: home.id }, () => moveBuckets(parts, move, token));
   });
   await retire(parts, move);
   return switched;

@@ -43,8 +43,6 @@ interface Reported {
 
 export class Upgrades {
   readonly #parts: BranchParts;
-  /** The branches that are being upgraded in place. */
-  readonly #running = new Set<string>();
 
   constructor(parts: BranchParts) {
     this.#parts = parts;
@@ -54,6 +52,7 @@ export class Upgrades {
   async plan(branch: BranchRow, options: UpgradeOptions, isInPlace: boolean): Promise<UpgradeReport> {
     const { context } = this.#parts;
     if (isInPlace) requireAllowed(context.metadata, branch, 'upgrade');
+    context.operations.locks.check('preview', { branchId: branch.id });
     const upgrade = this.#ofHead(branch, options, await planBuildChange(context, branch, options));
     using copies = new UpgradedCopies(this.#parts, upgrade);
     const warnings = warningsOf(upgrade, isInPlace ? await copies.inspectBranch() : undefined);
@@ -64,9 +63,6 @@ export class Upgrades {
     const { branches, context } = this.#parts;
     const upgrade = this.#ofHead(branch, options, await planBuildChange(context, branch, options));
     branches.refuseNameInUse(branch.project_id, options.preserve_under_name);
-    if (this.#running.has(branch.id))
-      throw new StrataError('locked', `branch ${branch.name} is already being upgraded`);
-    this.#running.add(branch.id);
     const work = async (job: Job) => {
       using copies = new UpgradedCopies(this.#parts, upgrade);
       await copies.assertRoom(branch.timeline_id);
@@ -82,7 +78,7 @@ export class Upgrades {
       return { branch: upgraded, backup, operationIds: [job.id], upgrade: report };
     };
     const refs = { projectId: branch.project_id, branchId: branch.id };
-    return context.operations.perform('upgrade', refs, work).finally(() => this.#running.delete(branch.id));
+    return context.operations.perform('upgrade', refs, work);
   }
 
   /**
@@ -165,7 +161,6 @@ export class Upgrades {
   }
 
   #ofHead(branch: BranchRow, { pg_version: to, upgrade_method: method }: UpgradeOptions, change: BuildChange): Upgrade {
-    this.#parts.branches.shardLocks.rejectBusy(branch);
     return chooseMethod(this.#parts.context, { ...change, branch, from: branch.pg_version, to }, method);
   }
 
@@ -219,8 +214,10 @@ export class Upgrades {
 
   /** Runs ANALYZE on the upgraded branch. The upgrade is already complete, so a failure only produces a note. */
   async #analyze(job: Job, branch: BranchRow): Promise<readonly string[]> {
-    await job.step('analyze');
     const { context, endpoints } = this.#parts;
+    // This step cannot be cancelled, so it must not keep a restore from undoing the upgrade.
+    context.operations.locks.release(job.id);
+    await job.step('analyze');
     return endpoints.lifecycle
       .withAwakeCompute(branch, ({ id }) => context.computeAdmin.analyzeMissing(id))
       .catch((error: unknown) => [`could not collect statistics (${toStrataError(error).message}): run ANALYZE`]);

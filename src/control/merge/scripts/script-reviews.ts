@@ -107,12 +107,11 @@ export async function approveScript(
     operationId = running.id;
     await run(parts, running, request, review, options);
   };
-  const queue = (running: Job) => parts.merges.run(projectId, () => apply(running), running.signal);
   try {
     await parts.mergeRequests.whileMerging(request, by, () =>
       review.isFollowed
-        ? parts.merges.run(projectId, approve)
-        : operations.perform('merge_script', { projectId, branchId }, queue),
+        ? operations.locks.hold('merge_record', { projectId }, approve)
+        : operations.perform('merge_script', { projectId, branchId }, apply),
     );
   } catch (error) {
     if (operationId === undefined) throw error;

@@ -27,9 +27,6 @@ export function registerShards({ serve, control }: ApiScope): void {
       catalog.databases(home.id)[0]?.name;
     if (database === undefined)
       throw new StrataError('not-found', `branch ${home.name} has no database: create one first`);
-    if (control.merges.isBusy(home.project_id)) {
-      throw new StrataError('locked', `a merge is running in project ${home.project_id}: try again when it has ended`);
-    }
     await shards.init(home, database, { key, sharded, reference, unsharded, functions });
     return list(request.branch);
   });
