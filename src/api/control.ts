@@ -9,6 +9,7 @@
  * Every method may reject with a StrataError. Callers retry `unavailable` and `timeout` where that can help.
  */
 import type { ConfinementOptions } from './settings/confinement.ts';
+import { StrataError } from '../base/errors.ts';
 import type { StoreAccess } from '../base/store-access.ts';
 import type { StorageRoute } from './cluster/attachments.ts';
 import type { Follower, FollowMethod } from './follow/follower.ts';
@@ -573,6 +574,13 @@ export interface SqlAnswer {
   readonly rows: readonly object[];
   /** Messages for the user who called one of Strata's SQL functions to compare branches. */
   readonly notes: readonly string[];
+}
+
+/** The maximum size of an `SqlAnswer` as JSON. A SQL function reads no more than this. */
+export const ANSWER_BYTES_MAX = 50_000_000;
+
+export function answerTooLarge(): StrataError {
+  return new StrataError('bad-request', `the result exceeds ${ANSWER_BYTES_MAX / 1e6} MB: request fewer rows`);
 }
 
 export type SqlAnswerer = (

@@ -105,6 +105,8 @@ export interface RowComparison {
   readonly childrenFirst?: boolean;
   /** If true, a new column is compared with the value that existing rows got when it was added. */
   readonly withNewColumns?: boolean;
+  /** If true, long values are abbreviated (merge/long-values.ts). Otherwise a row above the size limit is an error. */
+  readonly abbreviates?: boolean;
 }
 
 /**

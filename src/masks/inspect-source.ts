@@ -10,6 +10,7 @@ import type {
 import { NO_SUCH_OBJECT } from '../api/v2/masks/problems.ts';
 import { type MaskRule, NEWEST_MASK_VERSION, PLAUSIBLE_KINDS } from '../api/masks/rules.ts';
 import type { MaskProblem } from '../api/v2/masks/masks.ts';
+import { startOf } from '../api/merge/long-values.ts';
 import type { Cells } from '../api/row-comparison.ts';
 import { StrataError } from '../base/errors.ts';
 import type { UserPrivileges } from '../merge/core/user-privileges.ts';
@@ -102,8 +103,8 @@ async function sampleOf(source: Client, table: Table, columns: readonly ColumnPl
       const left = count - rows.length;
       if (left <= 0) break;
       const set = isFromEnd ? { relation, conditions: [isAmongLast(relation, left)] } : { relation, limit: left };
-      for await (const batch of maskedRows(source, table, columns, set, secret)) {
-        for (const row of cellsOf(batch)) rows.push(row.map((cell) => cell?.slice(0, SAMPLE_CHARACTERS_MAX) ?? null));
+      for await (const batch of maskedRows(source, table, columns, { ...set, isSample: true }, secret)) {
+        for (const row of cellsOf(batch)) rows.push(row.map((cell) => cell && startOf(cell, SAMPLE_CHARACTERS_MAX)));
       }
     }
     return rows;

@@ -1,7 +1,11 @@
 /** Copies and refreshes the schemas and values with which the users of other masking tools have reported failures. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import { rulesOf, Servers, type ShortRules } from '../../test/harness/masks/masked-copies.ts';
+import type { ShortRules } from '../../test/harness/masks/masked-copies.ts';
+
+const ROW_BYTES = 4_000_000;
+process.env.STRATA_TEST_ROW_BYTES = String(ROW_BYTES);
+const { rulesOf, Servers } = await import('../../test/harness/masks/masked-copies.ts');
 
 const servers = new Servers();
 before(() => servers.start());
@@ -139,3 +143,14 @@ for (const { name, schema, rules, change, holds } of CASES) {
     assert.deepEqual(await copy.inCopy(`SELECT ${holds}`), [[true]]);
   });
 }
+
+test('a row above the size limit is rejected by its table and key, without showing a masked key', async () => {
+  const copy = await servers.create(`CREATE TABLE files (name text PRIMARY KEY, body bytea);
+    INSERT INTO files VALUES ('a', 'small'), ('zqxj', repeat('x', ${ROW_BYTES})::bytea), ('c', 'small')`);
+  const kept = rulesOf({ files: { name: 'keep', body: 'keep' } });
+  await copy.inspect(kept, { sampleRowCount: 3 });
+  await assert.rejects(copy.fill(kept), /row of public.files with \(name\) = \(zqxj\) exceeds the limit/);
+  await assert.rejects(copy.fill(rulesOf({ files: { name: 'hash', body: 'keep' } })), /\(ctid\) = \(\(0,2\)\) exceeds/);
+  await copy.fill(rulesOf({ files: { name: 'keep', body: 'null' } }));
+  assert.deepEqual(await copy.inCopy('SELECT count(*)::int FROM files'), [[3]]);
+});

@@ -1,9 +1,11 @@
 /** Tests merges whose rows exceed the limits of each buffer, on three databases of a stock Postgres. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
+import type { Client } from 'pg';
 import { isSlowRun, scaled } from '../../test/extent.ts';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';
-import type { MergeOutcome, RowMerge } from '../api/row-comparison.ts';
+import type { MergeOutcome, RowChange, RowMerge } from '../api/row-comparison.ts';
+import { connectionOf } from '../pg-tools/raw-query.ts';
 
 /** The default suite divides the merge's limits on rows by this number, and the sizes of the largest tables too. */
 const SHRINK = isSlowRun ? 1 : 10;
@@ -19,6 +21,10 @@ if (!isSlowRun) {
   for (const [name, count] of Object.entries(LIMITS))
     process.env[`STRATA_TEST_MERGE_${name}_COUNT`] = String(count / SHRINK);
 }
+const ROW_BYTES = 400_000;
+process.env.STRATA_TEST_ROW_BYTES = String(ROW_BYTES);
+if (!isSlowRun) process.env.STRATA_TEST_MERGE_BATCH_BYTES = '1000000';
+const { compareDatabases } = await import('./diff/compare-databases.ts');
 const { mergeDatabases } = await import('./merge-databases.ts');
 
 let postgres: VanillaPostgres;
@@ -42,12 +48,40 @@ async function prepare(sides: Readonly<Record<'base' | 'theirs' | 'ours', string
   }
 }
 
+/** The most bytes that Postgres has sent in response to one statement of the last merge. */
+let responseBytesMax = 0;
+
+async function openCounted(name: string): Promise<Client> {
+  const client = await postgres.connect(name);
+  const connection = connectionOf(client);
+  let bytes = 0;
+  connection.on('dataRow', ({ length }: { length: number }) => {
+    responseBytesMax = Math.max(responseBytesMax, (bytes += length));
+  });
+  connection.on('readyForQuery', () => (bytes = 0));
+  return client;
+}
+
 async function merge(options: Partial<RowMerge> = {}): Promise<MergeOutcome> {
-  const side = (name: string) => ({ databases: ['all'], open: () => postgres.connect(name) });
+  responseBytesMax = 0;
+  const side = (name: string) => ({ databases: ['all'], open: () => openCounted(name) });
   const terms = { database: 'all', comparison: { changed: 'unknown', isBase: true }, isTargetOfBase: true };
   const merged = { ...terms, settled: new Map(), rules: new Map(), base: side('base'), theirs: side('theirs') };
   const end = { isPreview: false, willCommit: () => {} };
   return (await mergeDatabases(side('ours'), [{ ...merged, ...options }], end))[0]!;
+}
+
+async function diff(abbreviates: boolean, table?: string): Promise<RowChange[]> {
+  const side = (name: string) => ({ databases: ['all'], open: () => postgres.connect(name) });
+  const changes: RowChange[] = [];
+  const reader = { database() {}, table() {}, sequence() {}, change: (each: RowChange) => void changes.push(each) };
+  await compareDatabases(
+    side('base'),
+    side('theirs'),
+    { changed: 'unknown', isBase: true, abbreviates, table },
+    reader,
+  );
+  return changes;
 }
 
 async function assertSame(...tables: string[]): Promise<void> {
@@ -134,4 +168,78 @@ test('the search for conflicts stops at its limit, and preferring a side resolve
   assert.match(notes.join(), new RegExp(`stopped after ${limit} conflicts`));
   assert.deepEqual((await merge({ prefer: 'theirs' })).conflicts, []);
   await assertSame('t');
+});
+
+/** More than any statement may return, and less than the wide rows of each table below. */
+const RESPONSE_BYTES = isSlowRun ? 30_000_000 : 6_000_000;
+
+test('wide rows are read a few at a time, whatever their type, and wherever they are wide', async () => {
+  const series = `FROM generate_series(1, ${isSlowRun ? 200 : 40}) AS i`;
+  await prepare({
+    base: `CREATE TABLE files (id int PRIMARY KEY, body bytea); CREATE TABLE docs (id text PRIMARY KEY, body jsonb);
+      CREATE TABLE notes (id int PRIMARY KEY, n int UNIQUE, body text); CREATE TABLE log (line text);
+      INSERT INTO notes SELECT i, i, '' ${series}; INSERT INTO log SELECT repeat('x', 200000) ${series}`,
+    theirs: `INSERT INTO files SELECT i, (repeat('''', 100000) || i)::bytea ${series};
+      INSERT INTO docs SELECT i, jsonb_build_array(i, repeat('y', 200000)) ${series};
+      UPDATE notes SET n = -n; DELETE FROM log`,
+    ours: `UPDATE notes SET body = repeat('x', 200000)`,
+  });
+  const { conflicts, remaining } = await merge();
+  assert.deepEqual([conflicts, remaining], [[], 0]);
+  assert(responseBytesMax < RESPONSE_BYTES, String(responseBytesMax));
+  await assertSame('files', 'docs', 'log');
+  assert.deepEqual(await run('ours', 'SELECT max(n), min(length(body)) FROM notes'), [[-1, 200_000]]);
+});
+
+test('conflicts show long values abbreviated, and a resolution applies the whole value', async () => {
+  await prepare({
+    base: `CREATE TABLE t (id int PRIMARY KEY, body text); INSERT INTO t SELECT generate_series(1, 60)`,
+    theirs: `UPDATE t SET body = repeat('x', 110000) || 'theirs'; INSERT INTO t SELECT 0, max(body) FROM t`,
+    ours: `UPDATE t SET body = repeat('x', 110000) || 'ours'; INSERT INTO t SELECT 0, max(body) FROM t`,
+  });
+  const { conflicts } = await merge();
+  assert(conflicts.length === 61 && conflicts.every(({ ours, theirs }) => ours !== theirs));
+  const [row, cell, last] = [conflicts[0]!, conflicts[1]!, conflicts.at(-1)!];
+  assert.match((JSON.parse(row.ours!) as { body: string }).body, /^x{100000}… \(110004 bytes, hash \w+\)$/);
+  assert.match(cell.theirs!, /^x{100000}… \(110006 bytes/);
+  assert.match(last.theirs!, /^x{250}… \(110006 bytes/);
+  const settled = new Map(conflicts.map(({ id }) => [id, { take: 'theirs' } as const]));
+  assert.deepEqual((await merge({ settled })).conflicts, []);
+  await assertSame('t');
+});
+
+test('a row above the size limit is rejected by its table and key, but only if it must be read whole', async () => {
+  const huge = `repeat('x', ${ROW_BYTES + 1})`;
+  await prepare({
+    base: `CREATE TABLE t (id int PRIMARY KEY, n int, body text, raw bytea, list text[]); CREATE TABLE log (line text);
+      INSERT INTO t (id, body) VALUES (1, ${huge}), (2, ''), (3, ${huge} || 'a'); INSERT INTO log SELECT ${huge}`,
+    theirs: `DELETE FROM t WHERE id = 2; UPDATE t SET body = ${huge} || 'b' WHERE id = 3;
+      INSERT INTO t (id, raw, list) VALUES (4, ${huge}::bytea, NULL), (5, NULL, ARRAY[${huge}]), (6, '', '{}');
+      INSERT INTO log SELECT ${huge} || 'b'`,
+    ours: `UPDATE t SET body = ${huge} WHERE id = 2`,
+  });
+  const pick = (id: number) => merge({ pick: [{ table: 't', where: `id = ${id}` }] });
+  for (const id of [2, 3, 4, 5]) {
+    await assert.rejects(
+      pick(id),
+      new RegExp(`row of public.t with \\(id\\) = \\(${id}\\) exceeds the limit of 391 kB`),
+    );
+    assert(responseBytesMax < ROW_BYTES, String(responseBytesMax));
+  }
+  await assert.rejects(merge(), /row of public.log with \(line\) = \(x{100}… \(400002 bytes/);
+  assert.equal((await pick(6)).tables[0]!.inserted, 1);
+
+  await assert.rejects(diff(false, 't'), /row of public.t with \(id\) = \([345]\)/);
+  const changes = await diff(true);
+  assert.deepEqual(changes.map(({ kind }) => kind).sort(), [
+    'delete',
+    'insert',
+    'insert',
+    'insert',
+    'insert',
+    'update',
+  ]);
+  const update = changes.filter((each) => each.kind === 'update').find(({ after }) => after[0] === '3')!;
+  assert.match(update.after[2]!, /^x+… \(400002 bytes, hash \w+\)$/);
+  assert.notEqual(update.before[2], update.after[2]);
 });

@@ -22,9 +22,14 @@ export function copyOut(client: Client, sql: string, wrapError = (error: Error) 
 
 /**
  * Yields the result of a query in COPY's text format, in batches of whole rows. The extended protocol rejects several
- * statements, so a user's expression in `query` cannot end the transaction.
+ * statements, so a user's expression in `query` cannot end the transaction. A row that outgrows `limit.rowBytesMax`
+ * while it is buffered is left out.
  */
-export async function* copyLines(client: Client, query: string): AsyncGenerator<Buffer> {
+export async function* copyLines(
+  client: Client,
+  query: string,
+  limit?: { readonly rowBytesMax: number; readonly onLeftOut: () => void },
+): AsyncGenerator<Buffer> {
   // The zeros stand for the unnamed statement and portal, no parameters, and no row limit.
   const request = Buffer.concat([
     encodeMessage('P', Buffer.alloc(1), cstring(`COPY (${query}\n) TO STDOUT`), Buffer.alloc(2)),
@@ -33,11 +38,17 @@ export async function* copyLines(client: Client, query: string): AsyncGenerator<
     encodeMessage('S'),
   ]);
   let unfinished: Buffer[] = [];
+  let rowBytes = 0;
   for await (const chunk of submit(client, request, (error) => error)) {
-    const end = chunk.lastIndexOf(NEWLINE) + 1;
+    const [firstEnd, end] = [chunk.indexOf(NEWLINE) + 1, chunk.lastIndexOf(NEWLINE) + 1];
+    rowBytes += firstEnd || chunk.length;
+    const isLeftOut = rowBytes > (limit?.rowBytesMax ?? Infinity);
+    if (isLeftOut) unfinished = [];
     if (end > 0) {
-      yield Buffer.concat([...unfinished, chunk.subarray(0, end)]);
-      unfinished = [];
+      if (isLeftOut) limit!.onLeftOut();
+      const batch = Buffer.concat([...unfinished, chunk.subarray(isLeftOut ? firstEnd : 0, end)]);
+      [unfinished, rowBytes] = [[], chunk.length - end];
+      if (batch.length > 0) yield batch;
     }
     unfinished.push(chunk.subarray(end));
   }

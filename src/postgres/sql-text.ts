@@ -25,8 +25,9 @@ export function ownRows(table: {
 
 export function literal(value: string | null): string {
   if (value === null) return 'NULL';
-  // Call escapeLiteral() only if the value needs escaping, because it is slow: it processes one character at a time.
-  return /['\\]/.test(value) ? escapeLiteral(value) : `'${value}'`;
+  if (!/['\\]/.test(value)) return `'${value}'`;
+  // The result is that of escapeLiteral(), which appends one character at a time, and so needs 32 bytes for each.
+  return `${value.includes('\\') ? ' E' : ''}'${value.replaceAll(/['\\]/g, '$&$&')}'`;
 }
 
 /** Returns an untyped array literal, which the caller can cast to any array type. */

@@ -1,9 +1,11 @@
 /** Looks up one row by its key in a past state. The key is the primary key, or else that of a diff. */
 import type { Client } from 'pg';
 import type { KeyedTable, RowLookup, RowResult, StoredRow } from '../../api/history/past-queries.ts';
+import { SHOWN_LENGTH_MAX } from '../../api/merge/long-values.ts';
 import { StrataError } from '../../base/errors.ts';
 import { ADMIN_DATABASE, type AdminAddress } from '../../compute/admin/admin.ts';
 import { bareTypeOf, IS_USERS, readCells, readNamed, type Table } from '../../merge/core/tables.ts';
+import { boundedText } from '../../merge/core/wide-rows.ts';
 import { ownRows, quoteName, unquoted } from '../../postgres/sql-text.ts';
 import { type KeyColumn, keyedFiles } from './keyed-files.ts';
 import { rejectionOf, withPastSession } from './past-session.ts';
@@ -12,6 +14,8 @@ import { parseRowKey } from './row-key.ts';
 const NO_DATABASE = '3D000';
 /** The class of SQLSTATEs for a value that its type does not accept. */
 const DATA_EXCEPTION = '22';
+/** The values of one row are truncated to this total length. */
+const ROW_CHARACTERS_MAX = 8 * 1024 * 1024;
 const TABLES = `SELECT n.nspname AS schema, c.relname AS name, c.relpersistence = 'u' AS "isUnlogged"
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace,
     LATERAL (SELECT c.relname = ANY ($1::text[]) OR n.nspname || '.' || c.relname = ANY ($1::text[])) AS f (is_named)
@@ -129,16 +133,17 @@ async function readRow(
   from: string,
   key: readonly KeyColumn[],
   values: readonly string[],
-  valueLength: number,
+  lengthMax: number,
 ): Promise<StoredRow | 'several' | undefined> {
   const hasKey = key.map(({ name, bareType }, i) => {
     const operator = table.keyOperators[table.key?.indexOf(name) ?? -1] ?? '=';
     return `t.${quoteName(name)} ${operator} $${i + 1}::${bareType}`;
   });
-  const texts = table.columns.map(({ name }) => {
-    const column = `t.${quoteName(name)}`;
-    return `CASE WHEN ${column} IS DISTINCT FROM NULL THEN format('%s', ${column}) COLLATE "C" END`;
-  });
+  const valueLength = Math.min(lengthMax, Math.floor(ROW_CHARACTERS_MAX / table.columns.length));
+  // A character has up to four bytes, so a value that Postgres shortens is still longer than `valueLength`.
+  const texts = table.columns.map(({ name, bareType }) =>
+    boundedText({ name: `t.${quoteName(name)}`, bareType }, 4 * SHOWN_LENGTH_MAX, SHOWN_LENGTH_MAX),
+  );
   const rows = await readCells(
     client,
     `SELECT found.xmin, found.tableoid, pg_relation_filenode(found.tableoid), left(cell.value, ${valueLength}),

@@ -11,7 +11,7 @@ import { COMPARING } from '../../merge/diff/compare-databases.ts';
 import { CONFINE } from '../scripts/script-session.ts';
 
 const BEGIN = `BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; ${COMPARING};
-  SET LOCAL statement_timeout = '10min'; SET LOCAL client_min_messages = error; SET LOCAL jit = off`;
+  SET LOCAL statement_timeout = '10min'; SET LOCAL client_min_messages = error`;
 const MESSAGE_LENGTH_MAX = 1000;
 
 export function withPastSession<T>(

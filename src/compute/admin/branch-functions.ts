@@ -5,8 +5,9 @@
  * nothing, so it also works on replicas and in read-only transactions.
  */
 import type { Client } from 'pg';
+import { ANSWER_BYTES_MAX } from '../../api/control.ts';
 import { OWNER_GROUP } from './admin.ts';
-import { ANSWER_BYTES_MAX, QUESTION_BYTES_MAX } from './platform-requests.ts';
+import { QUESTION_BYTES_MAX } from './platform-requests.ts';
 
 const LONGEST_FIELD = 'jsonb_each_text(question) ORDER BY length(value) DESC NULLS LAST LIMIT 1';
 const NAME_TOO_LONG = `'the name given as % is too long: it has % characters'`;

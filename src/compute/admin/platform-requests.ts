@@ -6,16 +6,18 @@
  */
 import { createServer, type Server, type Socket } from 'node:net';
 import { join } from 'node:path';
-import type { NodesQuestion, SqlAnswer, SqlQuestion } from '../../api/control.ts';
+import {
+  ANSWER_BYTES_MAX,
+  answerTooLarge,
+  type NodesQuestion,
+  type SqlAnswer,
+  type SqlQuestion,
+} from '../../api/control.ts';
 import { errorTable, StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import type { UnixUser } from '../process/installation.ts';
 import { listenFor } from '../process/user-socket.ts';
 
-/**
- * The maximum size of the platform's response to a request from a SQL function. The function reads no more than this.
- */
-export const ANSWER_BYTES_MAX = 50_000_000;
 /** The maximum size of a SQL function's request to the platform, before hex encoding. */
 export const QUESTION_BYTES_MAX = 50_000;
 
@@ -66,8 +68,7 @@ export class Questions {
       const question = JSON.parse(Buffer.from(line.trimEnd(), 'hex').toString()) as SqlQuestion | NodesQuestion;
       const answer = JSON.stringify(await this.#options.answer(question, signal));
       if (Buffer.byteLength(answer) <= ANSWER_BYTES_MAX) return answer;
-      const message = `the result exceeds ${ANSWER_BYTES_MAX / 1e6} MB: request fewer rows`;
-      throw new StrataError('bad-request', message);
+      throw answerTooLarge();
     } catch (error) {
       const { code, message } = toStrataError(error);
       if (code === 'internal' && !signal.aborted) this.#options.log.error({ err: error }, 'a request from SQL failed');

@@ -1,5 +1,6 @@
 /** One conflict: its three versions side by side, and the ways to resolve it. */
 import { useId, useState } from 'preact/hooks';
+import { ABBREVIATION_MARK } from '../../api/merge/abbreviation-mark.ts';
 import type { MergeConflictKind, MergeSide, Settlement } from '../../api/row-comparison.ts';
 import type { ConflictAnswer } from '../../api/v2/merges.ts';
 import { cellOf, differingColumns, parseRow } from './differences.ts';
@@ -164,7 +165,7 @@ interface CustomValueProps extends Pick<ConflictProps, 'error' | 'onResolve'> {
 
 function CustomValue({ column, value, error, onResolve }: CustomValueProps) {
   const errorId = useId();
-  const [draft, setDraft] = useState(value ?? '');
+  const [draft, setDraft] = useState(value == null || ABBREVIATION_MARK.test(value) ? '' : value);
   return (
     <form
       onSubmit={(event) => {

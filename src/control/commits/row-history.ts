@@ -7,6 +7,7 @@
  */
 import type { Commit, HistoryRange, Removal } from '../../api/history/commits.ts';
 import type { KeyedTable, RowLookup, RowResult, StoredRow } from '../../api/history/past-queries.ts';
+import { ShownValues } from '../../api/merge/long-values.ts';
 import type { RowHistory, RowHistoryQuery, RowVersion } from '../../api/v2/history/commits.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -28,7 +29,6 @@ interface Step {
 }
 
 const DEFAULT_LIMIT = 10;
-const VALUE_LENGTH_MAX = 100_000;
 /** The most states in which one request looks for a row in vain. Each takes the start of a compute. */
 const MISSES_MAX = 50;
 
@@ -40,7 +40,7 @@ export async function readRowHistory(
 ): Promise<RowHistory> {
   const database = databaseOf(parts, branch, query.db_name);
   const limit = Number(query.limit ?? DEFAULT_LIMIT);
-  const valueLength = Math.min(Number(query.value_length ?? Infinity), VALUE_LENGTH_MAX);
+  const valueLength = Number(query.value_length ?? Infinity);
   const search = new RowSearch(parts, { database, table: query.table, key: query.key, valueLength }, signal);
   const lists: Step[][] = [];
   for (const part of await boundedHistory(parts, branch, query)) {
@@ -70,6 +70,7 @@ class RowSearch {
   readonly #parts: DiffParts;
   readonly #lookup: RowLookup;
   readonly #signal: AbortSignal;
+  readonly #room = new ShownValues();
 
   constructor(parts: DiffParts, lookup: RowLookup, signal: AbortSignal) {
     this.#parts = parts;
@@ -129,12 +130,14 @@ class RowSearch {
   /** Nothing writes to a database that is being dropped, so an earlier state has the same rows. */
   async #find({ keeper, timelineId, fromLsn }: HistoryPart, lsn: Lsn, later?: KeyedTable): Promise<RowResult> {
     const { computeAdmin, metadata, storage } = this.#parts.context;
-    const lookup = { ...this.#lookup, later, keyNames: this.table?.key.map(({ name }) => name) };
+    const valueLength = Math.min(this.#lookup.valueLength, this.#room.length);
+    const lookup = { ...this.#lookup, valueLength, later, keyNames: this.table?.key.map(({ name }) => name) };
     for (let missCount = 0; missCount < MISSES_MAX; missCount++) {
       this.#signal.throwIfAborted();
       const found = await this.#parts.pastBranches.withCompute(keeper.project_id, stateAt(keeper, lsn), (id) =>
         computeAdmin.findRow(id, lookup, this.#signal),
       );
+      for (const { value } of found.kind === 'row' ? found.row.cells : []) this.#room.count(value);
       if (!('isBeingDropped' in found) || lsn <= fromLsn) return found;
       const commit = await storage.commits.findCommit({ timelineId, fromLsn, toLsn: lsn - 1 }, this.#signal);
       lsn = commit === undefined ? fromLsn : statesAround(metadata, commit).afterLsn;

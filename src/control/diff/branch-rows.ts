@@ -31,7 +31,8 @@ export interface ComparedPoints {
   readonly changed: PointOfBranch;
 }
 
-export type RowsAsked = Pick<RowComparison, 'databases' | 'table' | 'childrenFirst' | 'withNewColumns'>;
+/** Long values are abbreviated, unless `abbreviates` is false. */
+export type RowsAsked = Pick<RowComparison, 'databases' | 'table' | 'childrenFirst' | 'withNewColumns' | 'abbreviates'>;
 
 export interface ComparedBranches {
   readonly baseLsn: Lsn;
@@ -86,7 +87,8 @@ export async function withComparedBranches<T>(
         lsn: after.ancestor_lsn,
         shardedDatabase: currentLayout(metadata, before)?.database.name,
         sides: { baseEndpointId: baseId!, theirEndpointId: id!, comparison: pages },
-        read: (asked, reader) => merger.compareRows(baseId!, id!, { ...asked, ...pages }, reader, ranges),
+        read: (asked, reader) =>
+          merger.compareRows(baseId!, id!, { abbreviates: true, ...asked, ...pages }, reader, ranges),
       });
     });
   });

@@ -21,6 +21,8 @@ import type { ComparedBranches } from './branch-rows.ts';
  * Maximum number of rows per statement. Within one statement, the rows of a self-referencing table can be in any order.
  */
 const ROWS_MAX = 1000;
+/** A statement also ends at this size. */
+const CHARACTERS_MAX = 8 * 1024 * 1024;
 const OBJECTS_LEFT_OUT = 'large objects differ but are not included in this patch: use a merge to copy them';
 /**
  * The patch script's session settings must match the ones under which its values were formatted
@@ -61,7 +63,7 @@ export async function writePatch(
   const pass = async (name: Pass, output = write): Promise<PatchWriter> => {
     const writer = new PatchWriter(output, name);
     const childrenFirst = name !== 'new and changed';
-    await compared.read({ databases: [asked.database], table: asked.table, childrenFirst }, writer);
+    await compared.read({ databases: [asked.database], table: asked.table, childrenFirst, abbreviates: false }, writer);
     await writer.flush();
     return writer;
   };
@@ -97,6 +99,7 @@ class PatchWriter implements ComparisonReader {
    * reference the new ones.
    */
   #updates: string[] = [];
+  #characters = 0;
   /**
    * The passes (`Pass`) for which row changes were found. The generator of the SQL patch script skips the other passes.
    */
@@ -130,15 +133,20 @@ class PatchWriter implements ComparisonReader {
     if (this.#pass === 'look') this.#look(table, change);
     if (this.#pass !== passOf(table, change)) return;
     if (change.kind === 'update') {
-      this.#updates.push(updateOf(table, change.before, change.after));
+      this.#buffer(this.#updates, updateOf(table, change.before, change.after));
     } else if (change.kind === 'delete' && table.key.length === 0) {
       const cells = table.columns.map((name, at) => [name, change.before[at]!] as const);
       await this.#write(`${deleteOneRow(ownRows(table), cells)};\n`);
     } else {
       const cells = change.kind === 'insert' ? change.after : keyOf(table, change.before);
-      this.#rows.push(`(${cells.map(literal).join(', ')})`);
+      this.#buffer(this.#rows, `(${cells.map(literal).join(', ')})`);
     }
-    if (this.#rows.length + this.#updates.length >= ROWS_MAX) await this.flush();
+    if (this.#rows.length + this.#updates.length >= ROWS_MAX || this.#characters >= CHARACTERS_MAX) await this.flush();
+  }
+
+  #buffer(texts: string[], text: string): void {
+    texts.push(text);
+    this.#characters += text.length;
   }
 
   sequence({ schema, name, after }: Parameters<ComparisonReader['sequence']>[0]): void {
@@ -160,6 +168,7 @@ class PatchWriter implements ComparisonReader {
   async flush(): Promise<void> {
     const table = this.#table;
     if (table === undefined) return;
+    this.#characters = 0;
     const rows = this.#rows.splice(0).join(',\n  ');
     if (rows !== '') {
       await this.#write(

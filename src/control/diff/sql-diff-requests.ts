@@ -3,7 +3,7 @@
  * its own branch point. A request can refer only to the project of the endpoint that it came from, and only to
  * the branches that a session there may read (access/session-access.ts).
  */
-import type { SqlAnswer, SqlQuestion } from '../../api/control.ts';
+import { ANSWER_BYTES_MAX, answerTooLarge, type SqlAnswer, type SqlQuestion } from '../../api/control.ts';
 import type { NamedCells, RowDifference, TableDifference } from '../../api/v2/diffs.ts';
 import { countRows } from '../../api/v2/client-helpers.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -14,7 +14,7 @@ import { db, lit } from '../metadata/query.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { beginningOf, type DiffParts } from './branch-rows.ts';
 import { compareSchemas } from './branch-schemas.ts';
-import { readRowDifference, SHOWN_ROWS_MAX } from './row-difference.ts';
+import { type DifferenceAsked, readRowDifference, SHOWN_ROWS_MAX } from './row-difference.ts';
 import { homeOf } from '../metadata/shard-layouts.ts';
 
 const NAMES_SHOWN = 10;
@@ -70,7 +70,13 @@ export async function answerQuestion(
       const lines = diff.split('\n').slice(0, -1);
       return { rows: lines.map((line) => ({ line })), notes: [] };
     }
-    const asked = { database, table: table ?? undefined, shownRows, signal };
+    const asked = {
+      database,
+      table: table ?? undefined,
+      shownRows,
+      wholeRow: kind === 'rows' ? changedCells() : undefined,
+      signal,
+    };
     const difference = await readRowDifference(parts, own.project_id, points, asked).finally(requireAgain);
     return rowsAnswer(difference, kind, shownRows);
   });
@@ -89,6 +95,19 @@ function toCounts({ schema_name, name, read_whole: readWhole, notes, ...counts }
   const { inserted_rows, updated_rows, deleted_rows } = counts;
   const note = [...notes, ...(readWhole === undefined ? [] : [`full scan: ${readWhole}`])].join('; ');
   return { schema_name, table_name: name, inserted_rows, updated_rows, deleted_rows, note: note || null };
+}
+
+/** Returns a function that drops the unchanged cells of each row, and fails as soon as the result is too large. */
+function changedCells(): DifferenceAsked['wholeRow'] {
+  let characters = 0;
+  return (row, key) => {
+    const { before, after } = row;
+    const isKept = (column: string): boolean => key.includes(column) || before?.[column] !== after?.[column];
+    const [was, is] = [before, after].map((cells) => cells && pick(cells, Object.keys(cells).filter(isKept)));
+    for (const value of [was, is].flatMap((cells) => Object.values(cells ?? {}))) characters += value?.length ?? 0;
+    if (characters > ANSWER_BYTES_MAX) throw answerTooLarge();
+    return { change: row.change, ...(was && { before: was }), ...(is && { after: is }) };
+  };
 }
 
 /** Converts a row difference to a result row. For an update, only the changed cells are included. */

@@ -72,7 +72,7 @@ export class Sampler {
       const batches: Buffer[] = [];
       let byteCount = 0;
       for (const set of sets) {
-        for await (const batch of maskedRows(client, table, columns, set, this.#secret)) {
+        for await (const batch of maskedRows(client, table, columns, { ...set, isSample: true }, this.#secret)) {
           batches.push(batch);
           if ((byteCount += batch.length) < SAMPLE_BYTES_MAX) continue;
           await this.close();

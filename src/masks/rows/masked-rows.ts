@@ -1,6 +1,7 @@
 /** Reads masked rows from the source, in COPY's text format. This is the only way by which rows reach the target. */
 import type { Client } from 'pg';
 import { alternativesOf, type MaskRule } from '../../api/masks/rules.ts';
+import { ROW_BYTES_MAX } from '../../api/merge/long-values.ts';
 import type { Cells } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { OWN_PATH } from '../../merge/core/owners-path.ts';
@@ -12,6 +13,7 @@ import { nameOf, type Relation, type Table } from '../plan/catalog.ts';
 import type { ColumnPlan } from '../plan/mask-plan.ts';
 import { byteMask } from '../values/byte-masks.ts';
 import { isComputed, isNested, type ValueMask, valueMask, type ValueShape } from '../values/value-mask.ts';
+import { largestRowError } from './largest-row.ts';
 import { type FieldMask, maskLines } from './masked-lines.ts';
 import { withSeedValues } from './seed-rows.ts';
 
@@ -23,6 +25,8 @@ export interface RowSet {
   readonly limit?: number;
   /** An SQL condition that takes the place of the table's filter. */
   readonly filter?: string;
+  /** If true, a row above the size limit is left out. Otherwise it is an error. */
+  readonly isSample?: boolean;
 }
 
 type Masks = readonly (FieldMask | undefined)[];
@@ -51,24 +55,28 @@ async function* rowsByRules(
   source: Client,
   table: Table,
   columns: readonly ColumnPlan[],
-  { relation, conditions, limit, filter = table.filter?.condition }: RowSet,
+  { relation, conditions, limit, isSample = false, filter = table.filter?.condition }: RowSet,
   secret: string,
 ): AsyncGenerator<Buffer> {
   const masks = masksOf(source, table, columns, secret);
   const cells = columns.map(({ select }) => select).join(', ');
-  const select = `SELECT ${cells} FROM ${ownRows(relation)} AS ${quoteName(table.name)}`;
+  const from = `FROM ${ownRows(relation)} AS ${quoteName(table.name)}`;
   // IS TRUE keeps the planner from using an index for the filter instead of the rows' positions.
   const passes = filter === undefined ? '' : ` AND (${filter}\n) IS TRUE`;
-  const query =
-    conditions?.map((condition) => `${select} WHERE (${condition})${passes}`).join(' UNION ALL ') ??
-    (filter === undefined ? select : `${select} WHERE (${filter}\n)`);
+  const queryOf = (list: string): string =>
+    conditions?.map((condition) => `SELECT ${list} ${from} WHERE (${condition})${passes}`).join(' UNION ALL ') ??
+    `SELECT ${list} ${from}${filter === undefined ? '' : ` WHERE (${filter}\n)`}`;
+  const query = queryOf(cells);
+  let isTooLarge = false;
+  const sizeLimit = { rowBytesMax: ROW_BYTES_MAX, onLeftOut: () => void (isTooLarge = !isSample) };
   try {
     // Disable sequential scans for a list of rows. Given tens of thousands of them, the planner would scan the whole
     // table.
     await source.query(`${USERS_PATH}; SET enable_seqscan = ${conditions === undefined}`);
-    for await (const batch of copyLines(source, limit === undefined ? query : `${query} LIMIT ${limit}`)) {
-      yield masks.length === 0 ? batch : maskLines(batch, masks, masks.length === columns.length);
+    for await (const batch of copyLines(source, limit === undefined ? query : `${query} LIMIT ${limit}`, sizeLimit)) {
+      if (!isTooLarge) yield masks.length === 0 ? batch : maskLines(batch, masks, masks.length === columns.length);
     }
+    if (isTooLarge) throw await largestRowError(source, relation, columns, queryOf);
     await source.query(`${OWN_PATH}; RESET enable_seqscan`);
   } catch (error) {
     const names = columns.filter(({ rule }) => readsRow(rule)).map(({ column }) => column.name);

@@ -54,13 +54,16 @@ export function maskText(key: Key, text: string, lengthMax: number): string {
 /** Other characters become ASCII letters, which every encoding has. A short text grows, to avoid collisions. */
 function maskUnicode(key: Key, text: string, lengthMax: number): string {
   const draws = new Draws(key, text.toLowerCase());
-  let [masked, letterCount] = ['', 0];
+  // Appending to a string would take 32 bytes for each character of a long text.
+  const { symbols } = roomFor(text.length);
+  let [length, letterCount] = [0, 0];
   for (const character of text) {
     const code = character.charCodeAt(0);
     const like = code < 0x80 ? code : character === character.toLowerCase() ? 0x61 : 0x41;
-    masked += String.fromCharCode(FIRST_OF_CLASS[like]! + draws.below(SIZE_OF_CLASS[like]!));
+    symbols[length++] = FIRST_OF_CLASS[like]! + draws.below(SIZE_OF_CLASS[like]!);
     if (SIZE_OF_CLASS[like] === 26) letterCount++;
   }
+  let masked = symbols.toString('latin1', 0, length);
   while (letterCount++ < DISTINCT_LETTERS && masked.length < lengthMax) {
     masked += String.fromCharCode(0x61 + draws.below(26));
   }

@@ -1,5 +1,6 @@
 /** Collects the conflicts of a merge and looks up their resolutions. */
 import { createHash } from 'node:crypto';
+import { abbreviated, SHOWN_LENGTH_MAX, SHOWN_LENGTH_MIN, ShownValues } from '../../api/merge/long-values.ts';
 import {
   LISTED_CONFLICTS_MAX,
   type MergeConflict,
@@ -24,9 +25,10 @@ const CHANGE_ROWS = 'update or delete the rows that cause this in their branch, 
 const CHANGE_SCHEMA =
   'make this change manually in the target branch, or revert it in the source branch, then merge again';
 
-/** A merge stops reading rows once it has this many conflicts, so that its memory is bounded. */
+/** A merge stops reading rows once its conflicts reach this number or size, so that its memory is bounded. */
 const CONFLICTS_MAX = tunable('MERGE_CONFLICT_COUNT', 100_000);
-const STOPPED = `the search stopped after ${CONFLICTS_MAX} conflicts: resolve them to see whether there are more`;
+const CHARACTERS_MAX = 64 * 1024 * 1024;
+const VERSIONS = ['base', 'ours', 'theirs'] as const;
 
 export class Conflicts {
   readonly all: MergeConflict[] = [];
@@ -42,6 +44,8 @@ export class Conflicts {
   readonly #prefer: 'ours' | 'theirs' | undefined;
 
   readonly #scope: readonly string[];
+  readonly #room = new ShownValues();
+  #characters = 0;
 
   /**
    * `database` names the database being merged. It is given if the branch has several, so that conflicts in different
@@ -60,7 +64,7 @@ export class Conflicts {
 
   /** True if the merge must not look for more conflicts in rows. */
   get isFull(): boolean {
-    return this.all.length >= CONFLICTS_MAX;
+    return this.all.length >= CONFLICTS_MAX || this.#characters >= CHARACTERS_MAX;
   }
 
   /**
@@ -71,8 +75,12 @@ export class Conflicts {
     const { idText, ...shown } = conflict;
     if (sides.length === 0 && idText === undefined && shown.message !== undefined)
       shown.message += `; ${shown.kind === 'schema' ? CHANGE_SCHEMA : CHANGE_ROWS}`;
-    if (this.all.length === CONFLICTS_MAX - 1) this.notes.push(STOPPED);
-    return this.all.push({ id: this.idOf(conflict), sides, ...shown }) - 1;
+    const [added, wasFull] = [this.#abbreviated({ id: this.idOf(conflict), sides, ...shown }), this.isFull];
+    const count = this.all.push(added);
+    for (const version of VERSIONS) this.#characters += added[version]?.length ?? 0;
+    if (this.isFull && !wasFull)
+      this.notes.push(`the search stopped after ${count} conflicts: resolve them to see whether there are more`);
+    return count - 1;
   }
 
   /** Like `add()`, but ignores a conflict that has already been added. */
@@ -82,7 +90,7 @@ export class Conflicts {
   }
 
   explain(index: number, explanation: Explanation | undefined): void {
-    this.all[index] = { ...this.all[index]!, ...explanation };
+    this.all[index] = this.#abbreviated({ ...this.all[index]!, ...explanation });
   }
 
   resolutionOf(conflict: FoundConflict): Settlement | undefined {
@@ -95,7 +103,7 @@ export class Conflicts {
     }
     if (resolution !== undefined && this.#resolved.size < LISTED_CONFLICTS_MAX) {
       const { idText: _, ...shown } = conflict;
-      this.#resolved.set(id, { id, ...shown, resolution, isPreferred: !this.#settled.has(id) });
+      this.#resolved.set(id, this.#abbreviated({ id, ...shown, resolution, isPreferred: !this.#settled.has(id) }));
     }
     return resolution;
   }
@@ -113,6 +121,22 @@ export class Conflicts {
   overwritten(): string {
     this.#digestOverwritten();
     return this.#digest.text();
+  }
+
+  /** Abbreviates the long values of a conflict in rows. Its ID covers the whole values. */
+  #abbreviated<T extends Omit<MergeConflict, 'sides'>>(conflict: T): T {
+    if (conflict.kind === 'schema') return conflict;
+    const { length } = this.#room;
+    const shown: { -readonly [Field in (typeof VERSIONS)[number] | 'message']?: string | null } = {};
+    for (const version of VERSIONS) {
+      const text = conflict[version];
+      if (text == null || text.length <= SHOWN_LENGTH_MIN) continue;
+      const isRow = conflict.column === undefined && text.startsWith('{');
+      shown[version] = isRow ? abbreviatedRow(text, length) : abbreviated(text, length);
+      this.#room.count(shown[version]);
+    }
+    if (conflict.message !== undefined) shown.message = abbreviated(conflict.message, SHOWN_LENGTH_MAX);
+    return { ...conflict, ...shown };
   }
 
   #digestOverwritten(): void {
@@ -138,5 +162,22 @@ export class Conflicts {
   idOf({ kind, schema, table, key, column, base, ours, theirs, message, idText = message }: FoundConflict): string {
     const known = JSON.stringify([kind, schema, table, key, column, base, ours, theirs, idText, ...this.#scope]);
     return createHash('sha256').update(known).digest('hex').slice(0, 10);
+  }
+}
+
+/** Abbreviates the strings of a row in JSON. Numbers keep their digits. */
+function abbreviatedRow(json: string, length: number): string {
+  if (json.length <= length) return json;
+  const { rawJSON } = JSON as unknown as { rawJSON: (text: string) => unknown };
+  const shorten = (_key: string, value: unknown, context?: { source: string }): unknown =>
+    typeof value === 'number'
+      ? rawJSON(context!.source)
+      : typeof value === 'string'
+        ? abbreviated(value, length)
+        : value;
+  try {
+    return JSON.stringify(JSON.parse(json, shorten));
+  } catch {
+    return abbreviated(json, length);
   }
 }

@@ -1,4 +1,5 @@
 /** Collects the first rows that a merge writes to a table, so that a preview can show them. */
+import { startOf } from '../../api/merge/long-values.ts';
 import type { Cells, MergedRow } from '../../api/row-comparison.ts';
 import type { MergedCell } from './three-way.ts';
 
@@ -48,7 +49,7 @@ export class ListedRows {
     const cells = this.#columns.flatMap((name, at): [string, string | null][] => {
       const cell = cellAt(at);
       if (typeof cell !== 'string') return cell === null ? [[name, null]] : [];
-      return [[name, cell.length > VALUE_CHARACTERS_MAX ? `${cell.slice(0, VALUE_CHARACTERS_MAX)}…` : cell]];
+      return [[name, cell.length > VALUE_CHARACTERS_MAX ? `${startOf(cell, VALUE_CHARACTERS_MAX)}…` : cell]];
     });
     return Object.fromEntries(cells);
   }

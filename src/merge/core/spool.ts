@@ -105,13 +105,15 @@ export class Spool<T> implements Iterable<T> {
   }
 }
 
-/** Divides `items` into arrays of at most `size`. */
-export function* inBatches<T>(items: Iterable<T>, size: number): Generator<T[]> {
+/** Divides `items` into arrays of at most `size`. An array also ends once its items have a total `weightOf` of 1. */
+export function* inBatches<T>(items: Iterable<T>, size: number, weightOf?: (item: T) => number): Generator<T[]> {
   let batch: T[] = [];
+  let weight = 0;
   for (const item of items) {
-    if (batch.push(item) < size) continue;
+    weight += weightOf?.(item) ?? 0;
+    if (batch.push(item) < size && weight < 1) continue;
     yield batch;
-    batch = [];
+    [batch, weight] = [[], 0];
   }
   if (batch.length > 0) yield batch;
 }

@@ -3,7 +3,7 @@
  * current row.
  */
 import type { Cells, ColumnRule, MergeConflictKind, RowChange } from '../../api/row-comparison.ts';
-import { escapeLiteral } from 'pg';
+import { literal } from '../../postgres/sql-text.ts';
 import { mergeJson } from './merge-json.ts';
 import type { ConflictMessage } from './conflict-messages.ts';
 
@@ -144,7 +144,7 @@ function apply(
   set: (to: MergedCell) => void,
 ): void {
   if (typeof rule === 'object') return set(rule.value);
-  const typed = (cell: string | null): string => (cell === null ? 'NULL' : `${escapeLiteral(cell)}::${type}`);
+  const typed = (cell: string | null): string => (cell === null ? 'NULL' : `${literal(cell)}::${type}`);
   switch (rule) {
     case 'ours':
       return;
@@ -158,9 +158,7 @@ function apply(
         sql: `${rule}(${typed(ours)}, ${typed(theirs)}${collation === null ? '' : ` COLLATE ${collation}`})`,
       });
     case 'sum': {
-      const [is, has, was] = [ours, theirs, base].map(
-        (cell) => `${escapeLiteral(cell ?? '0')}::${SUMMED_AS.get(type)}`,
-      );
+      const [is, has, was] = [ours, theirs, base].map((cell) => `${literal(cell ?? '0')}::${SUMMED_AS.get(type)}`);
       return set({ sql: `(${is} + ${has} - ${was})::${type}` });
     }
   }

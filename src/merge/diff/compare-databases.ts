@@ -16,6 +16,7 @@ import { readShardKeys, ShardPairs } from './shard-pairs.ts';
 import { pairTables } from './table-pairs.ts';
 import { readLeftOut, readNamed, readTables, type Table } from '../core/tables.ts';
 import type { UserPrivileges } from '../core/user-privileges.ts';
+import { abbreviatedChange, requireWholeChange } from '../core/wide-rows.ts';
 
 export interface ComparedCluster {
   /** The names of the databases that accept connections. */
@@ -33,7 +34,7 @@ export interface ComparedCluster {
 
 /** Settings that make all values print the same way, whatever the database's own settings are. */
 export const COMPARING = `SET LOCAL row_security = off; SET LOCAL statement_timeout = 0;
-  SET LOCAL idle_in_transaction_session_timeout = 0;
+  SET LOCAL idle_in_transaction_session_timeout = 0; SET LOCAL jit = off;
   SET LOCAL DateStyle = 'ISO'; SET LOCAL IntervalStyle = 'postgres'; SET LOCAL TimeZone = 'UTC';
   SET LOCAL extra_float_digits = 1; SET LOCAL bytea_output = 'hex'; SET LOCAL lc_monetary = 'C';
   SELECT set_config(name, '0', true) FROM pg_settings WHERE name = 'transaction_timeout'`;
@@ -41,6 +42,8 @@ export const COMPARING = `SET LOCAL row_security = off; SET LOCAL statement_time
 export const AS_REPLICA = 'SET LOCAL session_replication_role = replica';
 const DATABASE = `SELECT json_build_object('oid', oid::int8, 'encoding', pg_encoding_to_char(encoding))::text
   FROM pg_database WHERE datname = current_database()`;
+
+const TOO_LARGE = 'select other tables, and copy this row with psql';
 
 const PARTITIONS = `SELECT c.oid, nspname AS schema, relname AS name
   FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
@@ -148,7 +151,10 @@ async function compareDatabase(
       if (!hasCandidates && pair.table.notes.length === 0) continue;
       await reader.table(parts.find(({ pair }) => pair.table.readWhole !== undefined)?.pair.table ?? pair.table);
       for await (const changes of compareDividedRows(parts)) {
-        for (const change of changes) await reader.change(change);
+        for (const change of changes) {
+          if (comparison.abbreviates !== true) requireWholeChange(pair.table, change, TOO_LARGE);
+          await reader.change(comparison.abbreviates === true ? abbreviatedChange(change) : change);
+        }
       }
     }
     const isObjects = asked !== undefined && isNamed(LARGE_OBJECTS, asked);

@@ -3,15 +3,17 @@
  * ordered by the hash of their key. For a full scan, each Postgres first computes a checksum per hash bucket, and only
  * buckets that differ are read. Little data therefore passes through this process, whatever the table's size.
  *
- * Rows are compared as text, so 1.0 and 1.00 differ.
+ * Rows are compared as text, so 1.0 and 1.00 differ. A row above the size limit is abbreviated (core/wide-rows.ts).
  */
 import type { Client } from 'pg';
 import type { Cells, RowChange } from '../../api/row-comparison.ts';
+import { quoteName } from '../../postgres/sql-text.ts';
 import { withoutSeqScan } from '../core/by-ctid.ts';
 import { prefetch } from './prefetch.ts';
 import { type Scans, scansOf } from './scans.ts';
 import type { Side, TablePair } from './table-pairs.ts';
-import { readCells } from '../core/tables.ts';
+import { readCells, type Table } from '../core/tables.ts';
+import { hashable, pacedRows, type SizedColumn, withoutPadding } from '../core/wide-rows.ts';
 
 /** The bits of a row key's hash that select the row's checksum group in a table comparison. */
 const PARTS_MASK = 2 ** 16 - 1;
@@ -29,7 +31,7 @@ export interface PairInSessions {
 /** The candidate rows of a table in one session. `rows` is a subquery from `rowsOf()`. */
 interface Source {
   readonly client: Client;
-  readonly side: Side;
+  readonly columns: readonly SizedColumn[];
   readonly rows: string;
   readonly isWhole: boolean;
 }
@@ -54,19 +56,24 @@ export function isInKeyOrder({ isKeyInteger, before, after }: TablePair): boolea
 export async function* compareDividedRows(parts: readonly PairInSessions[]): AsyncGenerator<readonly RowChange[]> {
   const { pair } = parts[0]!;
   if (pair.table.columns.length === 0) return;
-  const scan = async (client: Client, side: Side) => {
+  const scan = async (client: Client, side: Side, table: Table | undefined) => {
     const scans = await scansOf(side);
     await prefetch(client, scans.blocks);
-    return { client, side, scans };
+    return { client, side, scans, columns: columnsOf(side, scans.texts.length === 0 ? undefined : table) };
   };
   const scanned = await Promise.all([
-    Promise.all(parts.map(({ clients, pair }) => scan(clients[0], pair.before))),
-    Promise.all(parts.map(({ clients, pair }) => scan(clients[1], pair.after))),
+    Promise.all(parts.map(({ clients, pair }) => scan(clients[0], pair.before, pair.beforeTable))),
+    Promise.all(parts.map(({ clients, pair }) => scan(clients[1], pair.after, pair.afterTable))),
   ]);
   const isWhole = scanned.flat().some(({ scans }) => scans.isWhole);
   const isKeyHash = parts.every((part) => isInKeyOrder(part.pair));
   const [before, after] = scanned.map((sources) =>
-    sources.map(({ scans, ...source }) => ({ ...source, isWhole, rows: rowsOf(source.side, scans, isKeyHash) })),
+    sources.map(({ client, columns, side, scans }): Source => ({
+      client,
+      columns,
+      isWhole,
+      rows: rowsOf(columns, side.key, scans, isKeyHash),
+    })),
   ) as [Source[], Source[]];
   let where = '';
   // To read fewer rows in a full table scan, first compare a checksum for each group of rows, and then read only the
@@ -133,14 +140,21 @@ function* compareWhole(before: readonly Cells[], after: readonly Cells[]): Gener
   }
 }
 
+/** Returns the columns that a side reads. Without a table there are no rows, so no column is long. */
+export function columnsOf({ columns, read }: Side, table: Table | undefined): SizedColumn[] {
+  const types = new Map(table?.columns.map(({ name, bareType }) => [quoteName(name), bareType]));
+  const typeOf = (name: string) => (table === undefined ? 'integer' : read?.has(name) ? undefined : types.get(name));
+  return columns.map((name) => ({ name, bareType: typeOf(name) }));
+}
+
 /**
  * Returns a subquery named `rows` with the rows to compare, and the hash by which they are ordered. With `isKeyHash`,
  * the integer key itself serves as the hash, because rows in key order are faster to sort and to write.
  */
-function rowsOf({ columns, key }: Side, { texts }: Scans, isKeyHash: boolean): string {
-  const names = columns.join(', ');
-  const nothing = `SELECT ${columns.map((name) => `NULL AS ${name}`).join(', ')} WHERE false`;
-  const identity = (key.length === 0 ? columns : key).join(', ');
+function rowsOf(columns: readonly SizedColumn[], key: readonly string[], { texts }: Scans, isKeyHash: boolean): string {
+  const names = columns.map(({ name }) => name).join(', ');
+  const nothing = `SELECT ${columns.map(({ name }) => `NULL AS ${name}`).join(', ')} WHERE false`;
+  const identity = (key.length === 0 ? columns.map(hashable) : key).join(', ');
   const hash = isKeyHash ? `${identity}::int8` : `hashtextextended(ROW(${identity})::text COLLATE "C", 0)`;
   return `(SELECT ${names}, ${hash} AS " hash"
     FROM (${texts.length === 0 ? nothing : texts.join(' UNION ALL ')}) AS scanned) AS rows`;
@@ -152,8 +166,8 @@ function rowsOf({ columns, key }: Side, { texts }: Scans, isKeyHash: boolean): s
  */
 async function sumsOf(sources: readonly Source[]): Promise<Map<string, bigint>> {
   const sums = new Map<string, bigint>();
-  const add = async ({ client, side: { columns }, rows }: Source): Promise<void> => {
-    const row = `hashtextextended(ROW(${columns.join(', ')})::text COLLATE "C", 0)`;
+  const add = async ({ client, columns, rows }: Source): Promise<void> => {
+    const row = `hashtextextended(ROW(${columns.map(hashable).join(', ')})::text COLLATE "C", 0)`;
     const checksum = `count(*) * ${2n ** 128n} + sum(${row})`;
     const text = `SELECT (" hash" & ${PARTS_MASK})::text, (${checksum})::text FROM ${rows} GROUP BY 1`;
     for (const [group, sum] of (await client.query<[string, string]>({ text, rowMode: 'array' })).rows) {
@@ -167,7 +181,7 @@ async function sumsOf(sources: readonly Source[]): Promise<Map<string, bigint>> 
 /** Reads the rows of all sources that satisfy `where` as one sequence, ordered by the hash of their key. */
 function inHashOrder(sources: readonly Source[], where: string): Pick<HashedRows, keyof HashedRows> {
   const all = sources.map(
-    ({ client, rows, side, isWhole }) => new HashedRows(client, `${rows} ${where}`, side, isWhole),
+    ({ client, rows, columns, isWhole }) => new HashedRows(client, `${rows} ${where}`, columns, isWhole),
   );
   if (all.length === 1) return all[0]!;
   return {
@@ -191,6 +205,7 @@ function inHashOrder(sources: readonly Source[], where: string): Pick<HashedRows
  */
 class HashedRows {
   readonly #client: Client;
+  readonly #columns: readonly SizedColumn[];
   readonly #declare: () => Promise<unknown>;
   #state: 'new' | 'open' | 'ended' = 'new';
   #next: Promise<Cells[]> | undefined;
@@ -205,10 +220,10 @@ class HashedRows {
   #end = 0;
 
   /** Prepares a cursor over `rows`, a SQL subquery from `rowsOf()` that selects the table rows to compare. */
-  constructor(client: Client, rows: string, { columns }: Side, isWhole: boolean) {
+  constructor(client: Client, rows: string, columns: readonly SizedColumn[], isWhole: boolean) {
     this.#client = client;
-    const text = `DECLARE compared NO SCROLL CURSOR FOR
-      SELECT ${columns.join(', ')}, " hash" FROM ${rows} ORDER BY " hash"`;
+    this.#columns = [...columns, { name: '" hash"', bareType: 'bigint' }];
+    const text = `DECLARE compared NO SCROLL CURSOR FOR ${pacedRows(this.#columns, rows, '" hash"')}`;
     this.#declare = () => (isWhole ? client.query(text) : withoutSeqScan(client, () => client.query(text)));
   }
 
@@ -227,16 +242,20 @@ class HashedRows {
 
   async fill(): Promise<void> {
     while (!this.isFilled) {
-      const rows = await (this.#next ?? this.#fetch());
-      const isLast = rows.length < this.#fetchedRows;
+      const fetched = await (this.#next ?? this.#fetch());
+      const isLast = fetched.length < this.#fetchedRows;
+      const rows = withoutPadding(this.#columns, fetched);
       for (const buffered of [this.#rows, this.#hashes]) buffered.splice(0, this.#at);
       let characters = 0;
       for (const row of rows) {
-        this.#hashes.push(BigInt((row as string[]).pop()!));
-        this.#rows.push(row);
+        const hash = BigInt((row as string[]).pop()!);
+        // All copies of a row are buffered together, so they share their memory.
+        const last = hash === this.#hashes.at(-1) ? this.#rows.at(-1)! : undefined;
+        this.#hashes.push(hash);
+        this.#rows.push(last?.every((cell, at) => cell === row[at]) === true ? last : row);
         for (const cell of row) characters += cell?.length ?? 0;
       }
-      const areSmall = characters * FETCHED_ROWS_MAX <= FETCHED_CHARACTERS_MAX * rows.length;
+      const areSmall = rows.length > 0 && characters * FETCHED_ROWS_MAX <= FETCHED_CHARACTERS_MAX * rows.length;
       this.#fetchedRows = areSmall ? FETCHED_ROWS_MAX : FETCHED_ROWS;
       this.#next = isLast ? undefined : this.#fetch();
       // Avoid an unhandled rejection. An error of the prefetch is thrown when `#next` is awaited.

@@ -7,6 +7,7 @@
  * already applied.
  */
 import type { Client } from 'pg';
+import { abbreviated, SHOWN_LENGTH_MIN } from '../../api/merge/long-values.ts';
 import type { RowChange } from '../../api/row-comparison.ts';
 import { arrayLiteral, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { lineOf } from '../core/row-statements.ts';
@@ -38,7 +39,8 @@ export class AlreadyMerged {
    */
   readonly #isShared: readonly boolean[];
   /**
-   * Maps a row's values, as JSON, to the number of such rows in the merge's target minus the number in the merge base.
+   * Maps a row's values, as abbreviated JSON, to the number of such rows in the merge's target minus the number in the
+   * merge base.
    */
   readonly #more = new Map<string, number>();
 
@@ -68,8 +70,9 @@ export class AlreadyMerged {
     const here = <T>(all: readonly T[]): T[] => all.filter((_, at) => isHere[at]);
     const textOf = (change: RowChange): string =>
       JSON.stringify(here(change.kind === 'insert' ? change.after : change.before));
-    const inOurs = new Map(changes.map((change) => [textOf(change), textOf(this.#translate(change))]));
-    const rows = [...inOurs.keys()].filter((row) => !this.#more.has(row));
+    const inOurs = new Map<string, string>();
+    for (const change of changes) inOurs.set(textOf(change), textOf(this.#translate(change)));
+    const rows = [...inOurs.keys()].filter((row) => !this.#more.has(idOf(row)));
     const columns = here(before.columns).map((name) => before.read?.get(name) ?? name);
     const [was, is] = await Promise.all([
       beforeTable === undefined ? new Map<string, number>() : countRows(this.#base, beforeTable, columns, rows),
@@ -80,9 +83,9 @@ export class AlreadyMerged {
         rows.map((row) => inOurs.get(row)!),
       ),
     ]);
-    for (const row of rows) this.#more.set(row, (is.get(inOurs.get(row)!) ?? 0) - (was.get(row) ?? 0));
+    for (const row of rows) this.#more.set(idOf(row), (is.get(inOurs.get(row)!) ?? 0) - (was.get(row) ?? 0));
     return changes.filter((change) => {
-      const row = textOf(change);
+      const row = idOf(textOf(change));
       const more = this.#more.get(row)!;
       const by = change.kind === 'insert' ? 1 : -1;
       if (more * by <= 0) return true;
@@ -90,6 +93,10 @@ export class AlreadyMerged {
       return false;
     });
   }
+}
+
+function idOf(row: string): string {
+  return abbreviated(row, SHOWN_LENGTH_MIN);
 }
 
 /**

@@ -4,12 +4,14 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { Client } from 'pg';
+import { SHOWN_LENGTH_MIN } from '../../api/merge/long-values.ts';
 import type { Cells, MergeSide, RowChange } from '../../api/row-comparison.ts';
 import { sequenceOf } from '../core/key-sequence.ts';
 import { hasEqualNumberChange } from '../core/merge-json.ts';
 import type { KeyedTable } from '../core/row-statements.ts';
 import type { Column } from '../core/tables.ts';
 import { AS_PICKED, type ResolutionPolicy, SUMMED_AS } from '../core/three-way.ts';
+import { abbreviatedChange } from '../core/wide-rows.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import { findMoves } from './moved-rows.ts';
 
@@ -116,7 +118,8 @@ export class AmbiguousChanges {
    */
   seeRow(change: RowChange & { readonly source?: RowChange }, ours: Cells | undefined): void {
     if (change.kind === 'delete') {
-      if (ours === undefined && this.#deletions.length < DELETIONS_MAX) this.#deletions.push(change);
+      if (ours === undefined && this.#deletions.length < DELETIONS_MAX)
+        this.#deletions.push(abbreviatedChange({ kind: 'delete', before: change.before }, SHOWN_LENGTH_MIN));
     } else if (ours !== undefined && change.kind === 'update') {
       this.#seeUpdate(change.before, change.after, ours);
     } else if (ours !== undefined) {

@@ -28,7 +28,7 @@ export interface WrittenTable {
    * The source's rows that were not written because of a conflict, in the order of the table's columns. References to
    * them are not reported as further conflicts.
    */
-  readonly heldBack: Cells[];
+  readonly heldBack: Iterable<Cells>;
 }
 
 /** A table or partition. A partition may have its own constraints, but its rows are written through its root. */
@@ -90,6 +90,12 @@ const SHOWN = 100;
  * their ID later.
  */
 const WRITTEN_SINCE = 'age(c.xmin) <= age(pg_current_xact_id()::xid)';
+
+/** SQL for the row `c` as JSON. If that is long, each value is truncated. */
+const SHOWN_ROW = `CASE WHEN length(to_json(c)::text) <= 100000 THEN to_json(c) ELSE (
+  SELECT json_object_agg(key,
+    CASE WHEN length(value::text) > 1000 THEN to_json(left(value #>> '{}', 1000) || '...') ELSE value END)
+  FROM json_each(to_json(c))) END`;
 
 const names = (relation: string, numbers: string): string =>
   `(SELECT json_agg(a.attname ORDER BY k.place) FROM unnest(${numbers}) WITH ORDINALITY AS k (number, place)
@@ -297,7 +303,7 @@ async function findOrphans(
       const missing = without(without(parentless, valuesOf(key.references, parent, 'heldBack')), exempt?.() ?? []);
       await role?.actAsOwnerOf(key.child);
       if (missing.length === 0) continue;
-      const text = `SELECT to_json(c), ROW(${own.join(', ')}), ${own.join(', ')}
+      const text = `SELECT ${SHOWN_ROW}, ROW(${own.join(', ')}), ${own.join(', ')}
         FROM ${rows} AND ${hasKeyIn(referringColumns(key), missing.slice(0, SHOWN + 1))} LIMIT ${SHOWN + 1}`;
       for (const [row, ...cells] of await readCells(client, text)) found.set(row!, cells);
     }

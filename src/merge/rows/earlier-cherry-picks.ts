@@ -9,9 +9,11 @@ import type { Client } from 'pg';
 import type { Cells, EarlierTable, CherryPickedCells, RowChange } from '../../api/row-comparison.ts';
 import { ownRows } from '../../postgres/sql-text.ts';
 import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
+import { columnsOf } from '../diff/compare-rows.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
-import { type Column, readCells, type Table } from '../core/tables.ts';
+import type { Column, Table } from '../core/tables.ts';
 import { AS_PICKED, SUMMED_AS } from '../core/three-way.ts';
+import { readInGroups } from '../core/wide-rows.ts';
 
 /** Maximum number of rows that one cherry-pick records per table. */
 const REMEMBERED_ROWS_MAX = 10_000;
@@ -134,13 +136,16 @@ export class EarlierCherryPicks {
     }
     if (left.size === 0) return;
     const { after, afterTable, table } = this.#pair;
-    const keys = Array.from(left, (key) => JSON.parse(key) as Cells);
-    const text = `SELECT ${after.columns.map((name) => after.read?.get(name) ?? name).join(', ')}
-      FROM ${ownRows(afterTable)}
-      WHERE ${hasKeyIn(keyColumns(afterTable, table.key), keys)}`;
-    const rows = await readCells(theirs, text);
-    const byKey = new Map(rows.map((row) => [keyOfChange(this.#pair, { kind: 'insert', after: row }), row]));
-    yield [...left].flatMap((key) => this.#changeOf(key, byKey.get(key), byKey.get(key)));
+    const cells = after.columns.map((name) => `${after.read?.get(name) ?? name} AS ${name}`).join(', ');
+    const fromOf = (keys: readonly string[]): string => {
+      const values = keys.map((key) => JSON.parse(key) as Cells);
+      const isWanted = hasKeyIn(keyColumns(afterTable, table.key), values);
+      return `(SELECT ${cells} FROM ${ownRows(afterTable)} WHERE ${isWanted}) AS picked`;
+    };
+    for await (const [keys, rows] of readInGroups(theirs, columnsOf(after, afterTable), [...left], fromOf)) {
+      const byKey = new Map(rows.map((row) => [keyOfChange(this.#pair, { kind: 'insert', after: row }), row]));
+      yield keys.flatMap((key) => this.#changeOf(key, byKey.get(key), byKey.get(key)));
+    }
   }
 
   /**

@@ -9,6 +9,7 @@ import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { withoutSeqScan, hasCtidIn } from '../core/by-ctid.ts';
 import type { WithPath } from '../core/owners-path.ts';
 import { readCells, type Table } from '../core/tables.ts';
+import { BATCH_BYTES } from '../core/wide-rows.ts';
 
 const FETCHED_ROWS = 5000;
 /** Limits on the number and total size of the rows that one scan looks for. */
@@ -60,12 +61,18 @@ export class KeylessDeletes<T> {
        FROM ${this.#table} WHERE ${['true', ...mayBeOne].join(' AND ')}`,
       this.#texts.map((texts) => [...texts]),
     );
+    // No fetched row is wider than the longest wanted values of all columns together.
+    const width = this.#texts.reduce(
+      (sum, texts) => sum + [...texts].reduce((max, { length }) => Math.max(max, length), 0),
+      1,
+    );
+    const countMax = Math.min(FETCHED_ROWS, Math.ceil(BATCH_BYTES / width));
     // The fetched rows can safely be deleted by `ctid`, because the open cursor keeps vacuum from reusing their
     // positions.
     for (let count = 1; this.#wantedCount > 0; count *= 2) {
       const rows = await readCells(
         client,
-        `FETCH ${Math.min(Math.max(count, this.#wantedCount), FETCHED_ROWS)} FROM keyless`,
+        `FETCH ${Math.min(Math.max(count, this.#wantedCount), countMax)} FROM keyless`,
       );
       if (rows.length === 0) break;
       for (const [part, inPart] of Map.groupBy(rows, ([oid]) => oid!)) {

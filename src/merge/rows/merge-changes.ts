@@ -30,7 +30,7 @@ import { lockTables } from '../core/lock-tables.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import { heirsOf } from '../schema/dropped-data.ts';
 import { columnKey } from '../schema/merge-schema.ts';
-import { type MergedChange, TableMerge } from './merge-table.ts';
+import { type MergedChange, TableMerge, TOO_LARGE } from './merge-table.ts';
 import { toolTableOf } from './migration-tools.ts';
 import { NO_VALUE, oldCellOf } from '../core/added-column-values.ts';
 import { OWN_PATH } from '../core/owners-path.ts';
@@ -54,10 +54,11 @@ import { unmatchedRules, ruleOf } from './rules.ts';
 import { findSameRows, surrogateKeyOf } from './same-rows.ts';
 import { ToolTables } from './tool-tables.ts';
 import { pairTables, type ReadPart, type TablePair, withoutKey } from '../diff/table-pairs.ts';
-import type { SpoolStore } from '../core/spool.ts';
+import { inBatches, type SpoolStore } from '../core/spool.ts';
 import type { RepairScript } from '../repair/repair-script.ts';
 import { type Column, readTables, type Table, withKey } from '../core/tables.ts';
 import type { MergeRole } from '../core/user-privileges.ts';
+import { BATCH_BYTES, charactersOf, requireWholeChange } from '../core/wide-rows.ts';
 
 const READ_AHEAD_CHARACTERS = 32 * 1024 * 1024;
 const READ_AHEAD_ROWS = tunable('MERGE_READ_AHEAD_COUNT', 200_000);
@@ -361,7 +362,7 @@ export class ChangeMerge {
     for (const [{ pair, merging, changes }, pieces] of tables) {
       this.#pair = pair;
       await role?.actAsOwnerOf(merging.written.table);
-      for (const piece of pieces) if (!conflicts.isFull) await merging.apply(piece);
+      for (const piece of pieces.flatMap(inSmallBatches)) if (!conflicts.isFull) await merging.apply(piece);
       if (changes !== undefined || conflicts.isFull) continue;
       await merging.finish();
       this.#unverifiedCharacters += await merging.verifyAbove(UNVERIFIED_CHARACTERS_MAX - this.#unverifiedCharacters);
@@ -407,6 +408,7 @@ export class ChangeMerge {
       if (target === undefined && (await this.#areGone(pair, wanted))) continue;
       if (target === undefined || (hasKey && withKey(target, table.key) === undefined))
         return this.#refuseTable(pair, target);
+      for (const change of wanted) requireWholeChange(table, change, TOO_LARGE);
       if (merging === undefined) rejectRepeatedRules(merge, target);
       if (come !== undefined) await role?.actAsOwnerOf(target);
       merging ??= new TableMerge(sides, pair, target, conflicts, {
@@ -702,15 +704,14 @@ async function* inLargeBatches(batches: AsyncIterable<readonly RowChange[]>): As
   yield large;
 }
 
+function inSmallBatches(changes: readonly MergedChange[]): MergedChange[][] {
+  return [...inBatches(changes, Infinity, (change) => charactersOf(change) / BATCH_BYTES)];
+}
+
 function countDeletes(changes: readonly RowChange[]): number {
   return changes.filter(({ kind }) => kind !== 'insert').length;
 }
 
 function charactersIn(changes: readonly RowChange[]): number {
-  let count = 0;
-  for (const change of changes) {
-    if ('before' in change) for (const cell of change.before) count += cell?.length ?? 0;
-    if ('after' in change) for (const cell of change.after) count += cell?.length ?? 0;
-  }
-  return count;
+  return changes.reduce((sum, change) => sum + charactersOf(change), 0);
 }

@@ -4,6 +4,7 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { Client, DatabaseError } from 'pg';
+import { abbreviated, SHOWN_LENGTH_MIN } from '../../api/merge/long-values.ts';
 import type {
   Cells,
   ColumnRule,
@@ -15,7 +16,7 @@ import type {
   Settlement,
 } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
-import { ownRows, quoteName } from '../../postgres/sql-text.ts';
+import { ownRows } from '../../postgres/sql-text.ts';
 import { VIOLATIONS } from '../core/attempt.ts';
 import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
 import { type ConflictMessage, conflictMessage, verbatimMessage } from '../core/conflict-messages.ts';
@@ -44,7 +45,7 @@ import {
 import { expectedRow, RowVerifier } from './verify-rows.ts';
 import { TableConflicts } from './table-conflicts.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
-import { type Column, readCells, type Table } from '../core/tables.ts';
+import type { Column, Table } from '../core/tables.ts';
 import {
   type CellRule,
   decide,
@@ -56,7 +57,11 @@ import {
 import { updateUntouched } from './untouched-rows.ts';
 import { SetDigest } from '../core/set-digest.ts';
 import { inBatches, Spool, type SpoolStore } from '../core/spool.ts';
+import { BATCH_BYTES, halvesOf, readIfNarrow, requireWhole, sized } from '../core/wide-rows.ts';
 import type { RepairedRow, RepairScript } from '../repair/repair-script.ts';
+
+/** The hint for a row above the size limit. */
+export const TOO_LARGE = 'nothing was changed; shorten the row, or select the other rows and copy this one with psql';
 
 const BATCH_ROWS = 500;
 /**
@@ -154,7 +159,6 @@ export class TableMerge {
   /** The indexes, in the list of compared columns, of the columns that the target already had before the merge. */
   readonly #sharedAt: readonly number[];
   readonly #ownRows: string;
-  readonly #columns: string;
   /** Inserts, and updates that change a row's value in a unique index. They are written after all other changes. */
   readonly #placed: Spool<PlacedRow>;
   /** True if `#placed` includes an update. */
@@ -163,6 +167,7 @@ export class TableMerge {
   #isAnyMadeAnew = false;
   readonly #writtenRows: Spool<WrittenRow>;
   readonly #goneRows: Spool<Cells>;
+  readonly #heldBack: Spool<Cells>;
   readonly #repair: RepairScript | undefined;
   readonly #isRevert: boolean;
   #isAnyDeleteMissing = false;
@@ -214,7 +219,6 @@ export class TableMerge {
       this.#sharedAt.map((at) => columns[at]!),
     );
     this.#ownRows = ownRows(target);
-    this.#columns = target.columns.map(({ name }) => quoteName(name)).join(', ');
     this.#keyed = { table: target, key: keyColumns(target, key) };
     this.#secondDiff = new RowVerifier(sides.ours, this.#keyed);
     this.#told = new TableConflicts(sides, pair, this.#keyed, conflicts, options.conflictAdvice);
@@ -244,9 +248,10 @@ export class TableMerge {
     this.#placed = new Spool(options.spools);
     this.#writtenRows = new Spool(options.spools);
     this.#goneRows = new Spool(options.spools);
+    this.#heldBack = new Spool(options.spools);
     this.#repair = options.repair;
     this.#isRevert = options.isRevert;
-    this.written = { table: target, key, written: this.#writtenRows, gone: this.#goneRows, heldBack: [] };
+    this.written = { table: target, key, written: this.#writtenRows, gone: this.#goneRows, heldBack: this.#heldBack };
   }
 
   async fetchPages(changes: readonly RowChange[]): Promise<void> {
@@ -282,7 +287,7 @@ export class TableMerge {
     const inserted = () => this.#insertedRows();
     await this.#told.explainGone(inserted);
     await this.#place();
-    for (const spool of [this.#writtenRows, this.#goneRows]) spool.flush();
+    for (const spool of [this.#writtenRows, this.#goneRows, this.#heldBack]) spool.flush();
     if (this.#digest !== undefined) this.counts.digest = this.#digest.text();
     await this.#told.explainNotUnique();
     this.#conflicts.notes.push(...((await this.#ambiguous?.notes(inserted, this.#isBaseUnsure)) ?? []));
@@ -384,6 +389,11 @@ export class TableMerge {
     // allocate a multixact for each row.
     await this.#client.query('SAVEPOINT merged');
     const present = await this.#present(changes);
+    if (present === undefined) {
+      await this.#client.query('ROLLBACK TO merged; RELEASE merged');
+      for (const half of halvesOf(changes)) await this.#applyBatch(half);
+      return;
+    }
     const statements: Statement[] = [];
     for (const given of changes) {
       const found = present.get(JSON.stringify(this.#keyOfChange(given)));
@@ -569,7 +579,8 @@ export class TableMerge {
         await this.#executeAll(rows.flatMap((row) => (row.left ? [{ ...row, sql: row.left.leave }] : [])));
       }
       let isAnyBack = false;
-      for (const chunks of inBatches(this.#placedStatements(refused, direction < 0), direction ? SORTED_CHUNKS : 1)) {
+      const placed = this.#placedStatements(refused, direction < 0);
+      for (const chunks of inBatches(placed, direction ? SORTED_CHUNKS : 1, weightOf)) {
         const rows = chunks.flat();
         if (direction !== 0) rows.sort((a, b) => direction * BY_NUMBER.compare(placeOf(a), placeOf(b)));
         for (const { index, left } of await this.#executeAll(rows)) {
@@ -689,11 +700,14 @@ export class TableMerge {
     return found;
   }
 
-  /** Reads and locks the target's current rows that have the keys of the changes. */
-  async #present(changes: readonly RowChange[]): Promise<Map<string, Cells>> {
+  /** Reads and locks the target's current rows that have the keys of the changes. Undefined if they are too wide. */
+  async #present(changes: readonly RowChange[]): Promise<Map<string, Cells> | undefined> {
     const keys = changes.map((change) => this.#keyOfChange(change));
-    const text = `SELECT ${this.#columns} FROM ${this.#ownRows} WHERE ${hasKeyIn(this.#keyed.key, keys)} FOR UPDATE`;
-    const found = await readCells(this.#client, text);
+    const from = `${this.#ownRows} WHERE ${hasKeyIn(this.#keyed.key, keys)} FOR UPDATE`;
+    const found = await readIfNarrow(this.#client, sized(this.#target.columns), from, keys.length);
+    if (found === undefined) return undefined;
+    const table = { ...this.#target, key: this.written.key, columns: this.#target.columns.map(({ name }) => name) };
+    for (const row of found) requireWhole(table, row, TOO_LARGE);
     const places = this.#keyAt.map((at) => this.#places[at]!);
     return new Map(found.map((row) => [JSON.stringify(places.map((place) => row[place])), row]));
   }
@@ -748,7 +762,7 @@ export class TableMerge {
   }
 
   #sharedLine(row: Cells): string {
-    return JSON.stringify(this.#sharedAt.map((at) => row[at]));
+    return abbreviated(JSON.stringify(this.#sharedAt.map((at) => row[at])), SHOWN_LENGTH_MIN);
   }
 
   /**
@@ -875,7 +889,7 @@ export class TableMerge {
   }
 
   #holdBack(change: RowChange): void {
-    if (change.kind !== 'delete') this.written.heldBack.push(this.#asInTarget(change.after));
+    if (change.kind !== 'delete') this.#heldBack.push(this.#asInTarget(change.after));
   }
 
   /**
@@ -930,6 +944,11 @@ interface Statement {
   readonly cells: PlacedCells | undefined;
   readonly change: MergedChange;
   readonly ours: Cells | undefined;
+}
+
+/** Returns the share of a chunk of postponed rows in the memory for those that are sorted together. */
+function weightOf(chunk: readonly Statement[]): number {
+  return chunk.reduce((sum, { sql }) => sum + sql.row.length, 0) / (2 * BATCH_BYTES);
 }
 
 /**

@@ -3,8 +3,9 @@
  * updated the old row, the conflict's message names the probable new key.
  */
 import type { Client } from 'pg';
+import { abbreviated, SHOWN_LENGTH_MIN } from '../../api/merge/long-values.ts';
 import type { Cells, RowChange } from '../../api/row-comparison.ts';
-import { literal, ownRows, quoteName } from '../../postgres/sql-text.ts';
+import { arrayLiteral, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
 import type { Explanation } from '../core/conflicts.ts';
 import { lineOf } from '../core/row-statements.ts';
@@ -24,7 +25,7 @@ type OldChange = Exclude<RowChange, { kind: 'insert' }>;
  * Checks whether row conflicts were caused by a changed key, and returns an explanation or undefined for each of
  * `changes`. These are the source's deletes of rows that the target changed, and its updates of rows that the target
  * lacks. `inserted` has the source's new rows. A row's key counts as changed if exactly one new row equals it in all
- * other columns.
+ * other columns. The deletes may be abbreviated to `SHOWN_LENGTH_MIN`.
  */
 export async function findMoves(
   { base, ours }: { readonly base: Client; readonly ours: Client },
@@ -38,16 +39,21 @@ export async function findMoves(
   const rest = columns.filter((name) => !key.includes(name) && isCompared(name));
   if (rest.length === 0) return [];
   const cellsOf = (row: Cells, names: readonly string[]): Cells => names.map((name) => row[columns.indexOf(name)]!);
-  const lineOfRow = (row: Cells): string => JSON.stringify(cellsOf(row, rest));
+  const lineOfRow = (row: Cells): string =>
+    JSON.stringify(cellsOf(row, rest).map((cell) => abbreviated(cell, SHOWN_LENGTH_MIN)));
 
-  const newInOurs = async (lines: readonly string[]): Promise<Cells[]> => {
-    if (lines.length === 0) return [];
+  const newInOurs = async (rows: readonly Cells[]): Promise<Cells[]> => {
+    if (rows.length === 0) return [];
+    const distinct = [...new Map(rows.map((row) => [lineOfRow(row), JSON.stringify(cellsOf(row, rest))]))];
     const names = key.map((name) => quoteName(name)).join(', ');
     const line = lineOf(rest.map((name) => quoteName(name)));
     const found = await readCells(
       ours,
-      `SELECT * FROM (SELECT ${line} AS " line", ${names} FROM ${ownRows(target)} LIMIT ${SEARCHED_ROWS_MAX}) AS lines
-       WHERE " line" IN (${lines.map(literal).join(', ')}) LIMIT ${FOUND_ROWS_MAX}`,
+      `SELECT " number" - 1, ${names}
+       FROM (SELECT ${line} AS " line", ${names} FROM ${ownRows(target)} LIMIT ${SEARCHED_ROWS_MAX}) AS lines
+         JOIN unnest(${arrayLiteral(distinct.map(([, whole]) => whole))}::text[])
+           WITH ORDINALITY AS wanted (" line", " number") USING (" line")
+       LIMIT ${FOUND_ROWS_MAX}`,
     );
     if (found.length === 0) return [];
     const isFound = hasKeyIn(
@@ -56,9 +62,11 @@ export async function findMoves(
     );
     const old = await readCells(base, `SELECT ${names} FROM ${ownRows(pair.beforeTable!)} WHERE ${isFound}`);
     const oldKeys = new Set(old.map((row) => JSON.stringify(row)));
-    return found.filter((row) => !oldKeys.has(JSON.stringify(row.slice(1))));
+    return found
+      .filter((row) => !oldKeys.has(JSON.stringify(row.slice(1))))
+      .map((row) => row.with(0, distinct[Number(row[0])]![0]));
   };
-  const missing = changes.flatMap(({ kind, before }) => (kind === 'update' ? [lineOfRow(before)] : []));
+  const missing = changes.flatMap(({ kind, before }) => (kind === 'update' ? [before] : []));
   const newInTheirs = new Map(changes.map(({ before }): [string, Cells[]] => [lineOfRow(before), []]));
   for (const row of inserted) {
     const line = lineOfRow(row);

@@ -8,6 +8,7 @@ import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
 import { sequenceOf } from '../core/key-sequence.ts';
 import { type Column, readCells, type Table } from '../core/tables.ts';
+import { readInGroups, sized } from '../core/wide-rows.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import { findCollidingKeys } from './unique-collisions.ts';
 
@@ -39,27 +40,25 @@ export async function findSameRows(
   const rows = inserted.map((row) => new Map(shared.map(({ place, at }) => [place, row[at]!])));
   const candidates = await findCollidingKeys(sides.ours, keyed, rows);
   if (candidates.length === 0) return [];
-  const read = async (client: Client, table: Table, names: readonly string[]): Promise<Map<string, Cells>> => {
-    const isCandidate = hasKeyIn(
-      keyColumns(table, key),
-      candidates.map(([, id]) => [id]),
-    );
-    const selected = [...key, ...names].map((name) => quoteName(name)).join(', ');
-    const found = await readCells(client, `SELECT ${selected} FROM ${ownRows(table)} WHERE ${isCandidate}`);
-    return new Map(found.map(([id, ...cells]) => [id!, cells]));
-  };
+  const ids = [...new Set(candidates.map(([, id]) => id))].map((id) => [id]);
+  const rowsIn = (table: Table, some: readonly Cells[]): string =>
+    `${ownRows(table)} WHERE ${hasKeyIn(keyColumns(table, key), some)}`;
   const compared = shared.filter(
     ({ name, bareType }) => !bareType.startsWith('timestamp') && !pair.ownColumns.includes(name),
   );
-  const present = await read(
-    sides.ours,
-    target,
-    compared.map(({ name }) => name),
-  );
-  const old = pair.beforeTable && (await read(sides.base, pair.beforeTable, []));
-  return candidates.flatMap(([index, id]) => {
-    const row = inserted[index]!;
-    const isSame = compared.every(({ at }, place) => row[at] === present.get(id)?.[place]);
-    return isSame && old?.has(id) !== true ? [[row[keyAt]!, id]] : [];
-  });
+  const { beforeTable } = pair;
+  const old =
+    beforeTable && (await readCells(sides.base, `SELECT ${quoteName(key[0]!)} FROM ${rowsIn(beforeTable, ids)}`));
+  const oldIds = new Set(old?.flat());
+  const byId = Map.groupBy(candidates, ([, id]) => id);
+  const same = new Set<(typeof candidates)[number]>();
+  const read = sized([...keyed.key, ...compared]);
+  for await (const [, present] of readInGroups(sides.ours, read, ids, (some) => rowsIn(target, some))) {
+    for (const [id, ...cells] of present) {
+      for (const candidate of oldIds.has(id!) ? [] : (byId.get(id!) ?? [])) {
+        if (compared.every(({ at }, place) => inserted[candidate[0]]![at] === cells[place])) same.add(candidate);
+      }
+    }
+  }
+  return candidates.filter((each) => same.has(each)).map(([index, id]) => [inserted[index]![keyAt]!, id]);
 }

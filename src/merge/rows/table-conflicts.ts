@@ -7,10 +7,11 @@ import type { ConflictMessage } from '../core/conflict-messages.ts';
 import type { Conflicts, FoundConflict } from '../core/conflicts.ts';
 import { findMoves } from './moved-rows.ts';
 import { IS_DATA_EXCEPTION } from './cherry-picked-keys.ts';
-import type { KeyedTable, PlacedCells } from '../core/row-statements.ts';
+import { type KeyedTable, type PlacedCells, sqlOf } from '../core/row-statements.ts';
 import { findCollidingRows, type RefusedRow } from './unique-collisions.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import type { Column } from '../core/tables.ts';
+import { BATCH_BYTES, charactersOf } from '../core/wide-rows.ts';
 
 /**
  * The maximum number of conflicts of each kind for which the merge runs extra queries to explain the cause, such as
@@ -36,6 +37,8 @@ export class TableConflicts {
   /** The merge conflicts whose cause is still to be looked up and added to their message, keyed by conflict index. */
   readonly #gone = new Map<number, Exclude<RowChange, { kind: 'insert' }>>();
   readonly #notUnique = new Map<number, RefusedRow>();
+  /** The size of the rows in each of the two. Rows beyond one batch get no explanation. */
+  readonly #characters = { gone: 0, notUnique: 0 };
   readonly #advice: string | undefined;
   readonly #settled: { readonly id: string; readonly column: Column; readonly value: string | null }[] = [];
 
@@ -93,7 +96,9 @@ export class TableConflicts {
    * later.
    */
   isGone(index: number, change: Exclude<RowChange, { kind: 'insert' }>): void {
-    if (this.#gone.size < EXPLAINED_MAX) this.#gone.set(index, change);
+    if (this.#gone.size >= EXPLAINED_MAX || this.#characters.gone >= BATCH_BYTES) return;
+    this.#gone.set(index, change);
+    this.#characters.gone += charactersOf(change);
   }
 
   /**
@@ -102,7 +107,9 @@ export class TableConflicts {
    */
   isNotUnique(index: number, cells: PlacedCells): void {
     const message = this.#conflicts.all[index]!.message!;
-    if (this.#notUnique.size < EXPLAINED_MAX) this.#notUnique.set(index, { cells, message });
+    if (this.#notUnique.size >= EXPLAINED_MAX || this.#characters.notUnique >= BATCH_BYTES) return;
+    this.#notUnique.set(index, { cells, message });
+    for (const cell of cells.values()) this.#characters.notUnique += sqlOf(cell).length;
   }
 
   recordResolvedValue(conflict: FoundConflict, column: Column, value: string | null): void {
@@ -167,6 +174,7 @@ export class TableConflicts {
     const tables = { pair: this.#pair, target: this.#keyed.table };
     const moves = await findMoves(this.#sides, tables, [...this.#gone.values()], inserted());
     [...this.#gone.keys()].forEach((index, at) => this.#conflicts.explain(index, moves[at]));
+    this.#gone.clear();
   }
 
   /**
@@ -177,5 +185,6 @@ export class TableConflicts {
     if (this.#notUnique.size === 0) return;
     const others = await findCollidingRows(this.#sides.ours, this.#keyed, [...this.#notUnique.values()]);
     [...this.#notUnique.keys()].forEach((index, at) => this.#conflicts.explain(index, others[at]));
+    this.#notUnique.clear();
   }
 }

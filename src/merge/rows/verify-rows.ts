@@ -9,6 +9,7 @@ import { hasKeyIn } from '../core/by-keys.ts';
 import { withoutSeqScan, hasCtidIn } from '../core/by-ctid.ts';
 import type { KeyedTable, PlacedCells } from '../core/row-statements.ts';
 import { readCells } from '../core/tables.ts';
+import { BATCH_BYTES } from '../core/wide-rows.ts';
 
 export interface ExpectedRow {
   readonly key: Cells;
@@ -22,7 +23,7 @@ const BATCH_ROWS = 5000;
  * If the expected rows held in memory exceed this size, the merge reads them back and verifies them at once, instead of
  * after all tables are written.
  */
-const BUFFERED_CHARACTERS_MAX = 16 * 1024 * 1024;
+const BUFFERED_CHARACTERS_MAX = 2 * BATCH_BYTES;
 /** What a buffered row counts besides its cells, so that small rows fill the buffer too. */
 const ROW_CHARACTERS = 100;
 
