@@ -20,7 +20,7 @@ interface Finding {
 }
 
 const UNLISTED =
-  'the list of commits omits this one, as it does changes of roles, comments and sequence values: ' +
+  'the list of commits omits this one, as it does changes of roles and sequence values: ' +
   '"strata history show" compares the schema and rows before and after it';
 
 /** It searches the history that has led to the branch's current state, or to the state that it had at `until`. */

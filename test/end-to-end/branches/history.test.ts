@@ -104,6 +104,41 @@ test('schema changes are named as they were at their commit', async () => {
   assert.deepEqual([versions[0]!.change, versions[0]!.commit!.id], ['delete', commits.at(-3)!.id]);
 });
 
+test('a change of any kind of schema object is listed', async () => {
+  const { run, history } = await branch('objects');
+  await run(`CREATE EXTENSION postgres_fdw; CREATE TYPE mood AS ENUM (); CREATE SEQUENCE n;
+    CREATE FUNCTION one(mood) RETURNS int RETURN 1; CREATE INDEX by_price ON orders (price)`);
+  const since = await run('SELECT now()');
+  const steps = {
+    'CREATE STATISTICS s ON id, price FROM orders': 'create statistics public.orders.s',
+    'CREATE PUBLICATION p FOR TABLE orders': 'create publication p',
+    'ALTER PUBLICATION p DROP TABLE orders': 'alter publication p',
+    'CREATE COLLATION c FROM "C"': 'create collation public.c',
+    'CREATE OPERATOR === (leftarg = int, rightarg = int, function = int4eq)': 'create operator public.===',
+    'CREATE TEXT SEARCH CONFIGURATION ts (COPY = simple)': 'create text search configuration public.ts',
+    'ALTER TEXT SEARCH CONFIGURATION ts DROP MAPPING FOR url': 'alter text search configuration public.ts',
+    'CREATE TEXT SEARCH DICTIONARY d (TEMPLATE = simple)': 'create text search dictionary public.d',
+    'ALTER DEFAULT PRIVILEGES IN SCHEMA public GRANT SELECT ON TABLES TO PUBLIC':
+      'create default privileges public.tables',
+    'CREATE CAST (mood AS int) WITH FUNCTION one(mood)': 'create cast mood to int4',
+    'CREATE RULE r AS ON DELETE TO orders DO INSTEAD NOTHING': 'create rule public.orders.r',
+    'CREATE SERVER far FOREIGN DATA WRAPPER postgres_fdw': 'create server far',
+    'CREATE USER MAPPING FOR PUBLIC SERVER far': 'create user mapping far',
+    'CREATE FOREIGN TABLE f () SERVER far': 'create foreign table public.f',
+    "ALTER FOREIGN TABLE f OPTIONS (table_name 'g')": 'alter foreign table public.f',
+    'ALTER TABLE orders CLUSTER ON by_price': 'alter table public.orders',
+    'ALTER INDEX by_price SET (fillfactor = 50)': 'alter index public.by_price',
+    'ALTER SEQUENCE n OWNED BY orders.id': 'alter sequence public.n',
+    "COMMENT ON COLUMN orders.id IS 'a'": 'create comment public.orders',
+    "COMMENT ON FUNCTION one IS 'a'": 'create comment public.one',
+    'DROP FUNCTION one CASCADE': 'drop function public.one, drop cast mood to int4',
+    'ALTER DATABASE stratadb SET work_mem = 5000': 'alter database stratadb',
+  };
+  await run(`DO $$ BEGIN ${Object.keys(steps).join('; COMMIT; ')}; END $$`);
+  const commits = await history.list({ since, db_name: 'stratadb' });
+  assert.deepEqual(commits.map(summaryOf).reverse(), Object.values(steps));
+});
+
 test('commits whose catalog rows do not fit in memory together are all listed', async () => {
   const { run, history } = await branch('wide');
   const columns = Array.from({ length: 1500 }, (_, i) => `c${i} bool`);
@@ -277,10 +312,10 @@ test('a bisection passes states in which the condition fails, or holds because t
 
 test('a bisection says what the history does not record', async () => {
   const { run, history } = await branch('unrecorded');
-  await run(`COMMENT ON TABLE orders IS 'old'`, 'CREATE UNLOGGED TABLE cache AS SELECT 1', 'CREATE SEQUENCE counter');
+  await run('CREATE ROLE unlisted', 'CREATE UNLOGGED TABLE cache AS SELECT 1', 'CREATE SEQUENCE counter');
   await run(`SELECT setval('counter', 500)`, 'DELETE FROM orders');
   const notesOf = async (sql: string) => (await history.bisect(sql)).notes.join();
-  assert.match(await notesOf(`obj_description('orders'::regclass) = 'old'`), /the list of commits omits this one/);
+  assert.match(await notesOf(`to_regrole('unlisted') IS NOT NULL`), /the list of commits omits this one/);
   assert.match(await notesOf('SELECT last_value > 100 FROM counter'), /sequence counter does not change with commits/);
   await assert.rejects(history.bisect('NOT EXISTS (TABLE cache)'), /400 .*table cache is unlogged/);
 });

@@ -17,6 +17,7 @@ import {
   PG_DATABASE,
   PG_INHERITS,
   PG_NAMESPACE,
+  SHARED_CATALOGS,
 } from './catalog-rows.ts';
 import { type CommitWindow, countBelow } from './commit-window.ts';
 import type { HistoryScan } from './history-scan.ts';
@@ -86,7 +87,7 @@ export class CatalogHistory {
   static async read(scan: HistoryScan, window: CommitWindow, isWanted: DatabaseTest): Promise<Catalogs> {
     const { writes } = window;
     const shared = new CatalogHistory(scan, window, databaseKey(GLOBAL_TABLESPACE, 0));
-    await shared.#read([PG_DATABASE]);
+    await shared.#read(SHARED_CATALOGS);
     const existing = await scan.read(() => scan.at(writes.toLsn).keys(prefixRange(KEY_KIND.database), writes.toLsn));
     const keys = new Map(existing.map((key) => [formatKey(key), key]));
     for await (const key of scan.keys(prefixRange(KEY_KIND.database), writes)) keys.set(formatKey(key), key);
@@ -150,6 +151,27 @@ export class CatalogHistory {
       for (const { file } of this.versionsOf(PG_CLASS, oid)) if (file !== 0) this.owners.set(file, oid);
     }
     await this.#readCatalogs(catalogs.filter((oid) => oid !== PG_CLASS));
+    const rows = [...this.changes.values()].flat().map(({ before, after }) => (after ?? before)!);
+    const naming = new Set(rows.flatMap(({ owner, namedBy = [] }) => (owner ? [owner] : namedBy).map(([oid]) => oid)));
+    for (const oid of naming) if (catalogs.includes(oid) && !READ_WHOLE.includes(oid)) await this.#readLast(oid);
+  }
+
+  /** Returns the files that a catalog has had, the last one first. */
+  #filesOf(catalog: number): number[] {
+    const mapped = this.#maps.flatMap((map) => map.get(catalog) ?? []);
+    if (mapped.length > 0) return mapped;
+    return this.versionsOf(PG_CLASS, catalog)
+      .map(({ file }) => file)
+      .reverse();
+  }
+
+  async #readLast(catalog: number): Promise<void> {
+    const [[rel], { pgVersion }] = [this.#filesOf(catalog), this.#scan.at(this.#lastLsn)];
+    if (rel === undefined) return;
+    const decode = (data: Buffer) => decodeCatalogRow(catalog, data, pgVersion, this.#decodeName);
+    for (const row of await readTuples(this.#scan, { ...this.database, rel }, this.#lastLsn, decode)) {
+      if (row !== undefined) this.#versions.get(catalog)!.last.set(row.id, row);
+    }
   }
 
   async #readMaps(): Promise<void> {
@@ -173,19 +195,9 @@ export class CatalogHistory {
     const catalogOfFile = new Map<number, number>();
     const events = new Map<number, RowEvent[]>();
     for (const catalog of catalogs) {
-      const mapped = this.#maps.flatMap((map) => map.get(catalog) ?? []);
-      const files =
-        mapped.length > 0
-          ? mapped
-          : this.versionsOf(PG_CLASS, catalog)
-              .map(({ file }) => file)
-              .reverse();
-      for (const file of files) catalogOfFile.set(file, catalog);
-      const decode = (data: Buffer) => decodeCatalogRow(catalog, data, version, this.#decodeName);
-      const isRead = READ_WHOLE.includes(catalog) && files.length > 0;
-      const rows = isRead ? await readTuples(scan, { ...this.database, rel: files[0]! }, this.#lastLsn, decode) : [];
-      const last = new Map(rows.flatMap((row) => (row === undefined ? [] : [[row.id, row] as const])));
-      this.#versions.set(catalog, { last, changes: new Map(), commits: new Map() });
+      for (const file of this.#filesOf(catalog)) catalogOfFile.set(file, catalog);
+      this.#versions.set(catalog, { last: new Map(), changes: new Map(), commits: new Map() });
+      if (READ_WHOLE.includes(catalog)) await this.#readLast(catalog);
       events.set(catalog, []);
     }
     const relations = this.idsOf(PG_CLASS);

@@ -28,6 +28,8 @@ import { type CatalogWindow, readWindows, WINDOW_COMMITS_MAX } from './windows.t
 interface Database {
   readonly catalogs: CatalogHistory;
   readonly oids: ReadonlySet<number> | undefined;
+  /** For the shared catalogs, selects the changes of the requested database. */
+  readonly isShown?: (change: ObjectSummary) => boolean;
 }
 
 interface Search {
@@ -58,7 +60,9 @@ export async function listCommits(scan: HistoryScan, request: CommitListRequest)
   let isUnknown: boolean | undefined;
   const firstCount = order === 'largest' ? WINDOW_COMMITS_MAX : limit + SPARE_COMMITS;
   for await (const search of searches(scan, request, firstCount)) {
-    const isKnown = (table ?? database) === undefined || search.databases.some(({ oids }) => oids?.size !== 0);
+    const isKnown =
+      (table ?? database) === undefined ||
+      search.databases.some(({ catalogs, oids }) => catalogs !== search.shared && oids?.size !== 0);
     isUnknown = (isUnknown ?? true) && !isKnown;
     const isSmall = search.window.lsns.length <= SUMMARIZED_MAX && table === undefined;
     const missingCount = limit - (order === 'newest' ? commits.length : 0);
@@ -120,7 +124,9 @@ async function* searches(scan: HistoryScan, range: FilteredRange, firstCount: nu
       oidsByDatabase.set(catalogs.database.db, oids);
       return { catalogs, oids };
     });
-    if ((table ?? database) === undefined) databases.push({ catalogs: shared, oids: undefined });
+    const isShown = (change: ObjectSummary): boolean =>
+      database === undefined || all.some((each) => each.database.db === change.database);
+    if (table === undefined) databases.push({ catalogs: shared, oids: undefined, isShown });
     return { scan, window, shared, databases };
   };
   if (table !== undefined) {
@@ -134,8 +140,9 @@ async function* searches(scan: HistoryScan, range: FilteredRange, firstCount: nu
 async function measure(search: Search) {
   const sizes = new Float64Array(search.window.lsns.length);
   const hasSchemaChanges = new Uint8Array(sizes.length);
-  for (const { catalogs, oids } of search.databases) {
-    const changes = await readSchemaChanges(search.scan, catalogs, ({ relation }) => oids?.has(relation) !== false);
+  for (const { catalogs, oids, isShown } of search.databases) {
+    const isWanted = isShown ?? (({ relation }: ObjectSummary) => oids?.has(relation) !== false);
+    const changes = await readSchemaChanges(search.scan, catalogs, isWanted);
     for (const commit of changes.keys()) hasSchemaChanges[commit] = 1;
     await countRows(search, catalogs, tableFiles(catalogs, oids), changes, undefined, (commit, _oid, _field, count) => {
       sizes[commit]! += count;
@@ -168,8 +175,8 @@ async function summarize(search: Search, selected: ReadonlySet<number> | undefin
   const range = selected && (await writesOf(window, selected));
   const isSelected = (commit: number): boolean => selected?.has(commit) !== false;
   const summaries = new Map<number, SummarizedCommit>();
-  for (const { catalogs, oids } of databases) {
-    const changes = await readSchemaChanges(scan, catalogs, () => true, isSelected);
+  for (const { catalogs, oids, isShown = () => true } of databases) {
+    const changes = await readSchemaChanges(scan, catalogs, isShown, isSelected);
     const counts = new Map<number, Map<number, Record<Counted, number>>>();
     await countRows(search, catalogs, tableFiles(catalogs), changes, range, (commit, oid, field, count) => {
       if (!isSelected(commit)) return;
@@ -185,7 +192,7 @@ async function summarize(search: Search, selected: ReadonlySet<number> | undefin
         ...(await window.describe(commit)),
         source: sources.of(commit),
         xid: window.xids[commit]!,
-        database: shared.rowAt(PG_DATABASE, catalogs.database.db, commit)?.name ?? objects[0]?.name ?? '',
+        database: shared.rowAt(PG_DATABASE, objects[0]?.database ?? catalogs.database.db, commit)?.name ?? '',
         rowCount: counted.reduce((sum, [oid, each]) => sum + (oids?.has(oid) === false ? 0 : sizeOf(each)), 0),
         tables: tables.slice(0, ITEMS_MAX),
         schemaChanges: objects

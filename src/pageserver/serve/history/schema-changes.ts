@@ -3,7 +3,15 @@ import { FOLLOW_SCHEMA } from '../../../api/follow/state-table.ts';
 import { SCHEMA_ACTIONS, type SchemaChange, type TableNames } from '../../../api/history/commits.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { CatalogHistory, ObjectChange } from './catalog-history.ts';
-import { type CatalogRow, PG_ATTRIBUTE, PG_CLASS, PG_INHERITS, PG_LARGEOBJECT, PG_NAMESPACE } from './catalog-rows.ts';
+import {
+  type CatalogRow,
+  type ObjectId,
+  PG_ATTRIBUTE,
+  PG_CLASS,
+  PG_INHERITS,
+  PG_LARGEOBJECT,
+  PG_NAMESPACE,
+} from './catalog-rows.ts';
 import { ESCAPED_ENCODINGS } from './encodings.ts';
 
 export interface ObjectSummary extends SchemaChange {
@@ -11,6 +19,8 @@ export interface ObjectSummary extends SchemaChange {
   readonly relation: number;
   /** The file whose rows a truncation or a drop has removed. */
   readonly lostFile?: number | undefined;
+  /** See `CatalogRow.database`. */
+  readonly database?: number | undefined;
 }
 
 const HIDDEN_SCHEMA = new RegExp(`^(pg_.*|information_schema|${FOLLOW_SCHEMA})$`);
@@ -57,7 +67,10 @@ export function schemaChangesOf(catalogs: CatalogHistory, commit: number): Objec
   const isVague = ({ action, kind, relation }: ObjectSummary): boolean =>
     action === 'alter' && kind === catalogs.rowAt(PG_CLASS, relation, commit)?.kind;
   const explained = new Set(all.flatMap((each) => (isVague(each) ? [] : each.relation)));
-  const needed = all.filter((each) => !isVague(each) || !explained.has(each.relation));
+  // An index changes along with its table, as when that gets another owner.
+  const isSideEffect = ({ action, kind }: ObjectSummary): boolean => action === 'alter' && kind === 'index';
+  const own = all.every(isSideEffect) ? all : all.filter((each) => !isSideEffect(each));
+  const needed = own.filter((each) => !isVague(each) || !explained.has(each.relation));
   const distinct = new Map(needed.map((each) => [`${each.action} ${each.kind} ${each.name}`, each]));
   const rank = ({ action, kind }: ObjectSummary): number =>
     2 * SCHEMA_ACTIONS.indexOf(action) + Number(kind !== 'table');
@@ -70,12 +83,12 @@ function summarize(catalogs: CatalogHistory, change: ObjectChange): ObjectSummar
   const after = isDroppedColumn ? undefined : change.after;
   const row = after ?? before;
   if (row === undefined || row.kind === '' || row.name.startsWith(DROPPED_COLUMN)) return undefined;
-  if (catalog === PG_NAMESPACE ? HIDDEN_SCHEMA.test(row.name) : isHidden(catalogs, row)) return undefined;
+  if (isHidden(catalogs, row)) return undefined;
   const isRenamed = before && after && (before.name !== after.name || before.schema !== after.schema);
   const action = before === undefined ? 'create' : after === undefined ? 'drop' : isRenamed ? 'rename' : 'alter';
-  const qualified = ({ schema, name }: CatalogRow): string =>
-    schema === 0 ? name : `${catalogs.rowAt(PG_NAMESPACE, schema, commit)?.name}.${name}`;
-  const summary = { action, kind: row.kind, name: qualified(row), relation: 0 } as const;
+  const qualified = (each: CatalogRow): string => qualifiedName(catalogs, each, commit);
+  const summary = { action, kind: row.kind, name: qualified(row), relation: 0, database: row.database } as const;
+  if (row.owner !== undefined) return summarizeDetail(catalogs, commit, row.owner, summary);
   if (row.relation === 0) {
     const own = { ...summary, ...(isRenamed && { formerName: qualified(before) }) };
     return catalog === PG_CLASS ? summarizeRelation(catalogs, change, own) : own;
@@ -86,9 +99,32 @@ function summarize(catalogs: CatalogHistory, change: ObjectChange): ObjectSummar
   if (['', 'index'].includes(relation.kind) || isHidden(catalogs, relation)) return undefined;
   const whole = { kind: relation.kind, name: qualified(relation), relation: oid };
   if (catalog === PG_INHERITS) return { ...whole, action: after === undefined ? 'detach' : 'attach' };
-  if (row.kind === 'definition') return { ...whole, action: 'alter' };
   const formerName = before?.name !== row.name && before ? `${whole.name}.${before.name}` : undefined;
   return { ...summary, name: `${whole.name}.${row.name}`, formerName, relation: oid };
+}
+
+/** A detail that comes or goes with its object is not reported. A definition counts as a change of that object. */
+function summarizeDetail(
+  catalogs: CatalogHistory,
+  commit: number,
+  [catalog, id]: ObjectId,
+  { action, kind }: ObjectSummary,
+): ObjectSummary | undefined {
+  const owner = catalogs.existingAt(catalog, id, commit);
+  if (owner === undefined || catalogs.existingAt(catalog, id, commit - 1) === undefined) return undefined;
+  const whole = owner.relation === 0 ? undefined : catalogs.rowAt(PG_CLASS, owner.relation, commit);
+  // Strata hides its own objects from dumps as members of plpgsql.
+  if (isHidden(catalogs, whole ?? owner) || (owner.kind === 'extension' && owner.name === 'plpgsql')) return undefined;
+  const qualified = qualifiedName(catalogs, whole ?? owner, commit);
+  const name = whole === undefined ? qualified : `${qualified}.${owner.name}`;
+  const about = { name, relation: catalog === PG_CLASS ? id : owner.relation, database: owner.database };
+  if (kind !== 'definition') return { ...about, action, kind };
+  return owner.kind === '' ? undefined : { ...about, action: 'alter', kind: owner.kind };
+}
+
+function qualifiedName(catalogs: CatalogHistory, { schema, name, namedBy }: CatalogRow, commit: number): string {
+  if (namedBy !== undefined) return namedBy.map((id) => catalogs.rowAt(...id, commit)?.name ?? id[1]).join(' to ');
+  return schema === 0 ? name : `${catalogs.rowAt(PG_NAMESPACE, schema, commit)?.name}.${name}`;
 }
 
 function summarizeRelation(
@@ -97,7 +133,7 @@ function summarizeRelation(
   summary: ObjectSummary,
 ) {
   const { id: relation, kind } = (after ?? before)!;
-  if (kind === 'index' && summary.action === 'alter') return undefined;
+  if (kind === 'index' && summary.action === 'alter' && newFiles.length > 0) return undefined;
   const hasRows = kind === 'table' || kind === 'materialized view';
   if (!hasRows || before === undefined || before.file === after?.file) return { ...summary, relation };
   if (after !== undefined && newFiles.every((file) => catalogs.rewrittenFiles.has(file))) {
@@ -122,6 +158,6 @@ function assertComparable(catalogs: CatalogHistory, names: TableNames): void {
   );
 }
 
-function isHidden(catalogs: CatalogHistory, { schema }: CatalogRow): boolean {
-  return HIDDEN_SCHEMA.test(catalogs.lastRow(PG_NAMESPACE, schema)?.name ?? '');
+function isHidden(catalogs: CatalogHistory, { kind, name, schema }: CatalogRow): boolean {
+  return HIDDEN_SCHEMA.test(kind === 'schema' ? name : (catalogs.lastRow(PG_NAMESPACE, schema)?.name ?? ''));
 }
