@@ -3,11 +3,15 @@
  * updates that comment, which it recognizes by its first line and its author.
  */
 import { readFile } from 'node:fs/promises';
+import type { IncomingHttpHeaders } from 'node:http';
+import { text as readText } from 'node:stream/consumers';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import { CliError } from '../../base/cli-error.ts';
+import { formatDuration } from '../../base/format.ts';
 import type { CliContext } from '../client/context.ts';
 import { helpText } from '../client/help.ts';
-import { sendRequest } from '../client/http-request.ts';
+import { openRequest } from '../client/http-request.ts';
 import { oneLine } from './findings.ts';
 
 /** The comments of one pull request, in the API of GitHub or GitLab. */
@@ -30,12 +34,18 @@ interface Comment {
 
 const PAGE_SIZE = 100;
 const TIMEOUT_MS = 30_000;
+/** The most time that the command waits for rate limits, in all. */
+const PAUSES_MS_MAX = 600_000;
+/** GitHub asks for this pause, doubled each time, if a response does not say how long its rate limit lasts. */
+const DEFAULT_PAUSE_MS = 60_000;
+const PAUSE_MS_MIN = 1000;
 
 const HELP = {
   notes: `
 In GitHub Actions, set GITHUB_TOKEN to the job's token, with the permission
 "pull-requests: write". In GitLab CI, set GITLAB_TOKEN to a project access
-token with the scope "api".`,
+token with the scope "api". The command waits up to ten minutes for a rate
+limit to end.`,
   examples: ['strata pr-comment comment.md'],
 };
 
@@ -52,7 +62,7 @@ export function prCommentCommand(context: CliContext): Command {
       if (text === '') throw new CliError(`${file} is empty: see the error of the command that writes it`);
       const marker = `<!-- strata:${Buffer.from(key).toString('hex')} -->`;
       const body = [marker, text, ...(thread.commit ? [`Commit ${thread.commit}`] : [])].join('\n\n');
-      const send = sender(thread, required(environment, thread.tokenVariable));
+      const send = sender(context, thread, required(environment, thread.tokenVariable));
       const id = await findComment(send, thread, marker);
       await send(...(id === undefined ? (['POST', thread.path] as const) : thread.update(id)), { body });
       context.print(id === undefined ? 'created the comment' : 'updated the comment');
@@ -101,20 +111,47 @@ async function findComment(send: Send, thread: Thread, marker: string): Promise<
   }
 }
 
-function sender({ apiUrl, tokenVariable }: Thread, token: string): Send {
+function sender(context: CliContext, { apiUrl, tokenVariable }: Thread, token: string): Send {
+  let pausedMs = 0;
   return async (method, path, body) => {
     const url = `${apiUrl}${path}`;
-    const { status, text } = await sendRequest(url, {
-      method,
-      headers: { authorization: `Bearer ${token}`, 'content-type': 'application/json', 'user-agent': 'strata' },
-      ...(body && { body: JSON.stringify(body) }),
-      signal: AbortSignal.timeout(TIMEOUT_MS),
-    });
-    if (status < 300) return JSON.parse(text) as unknown;
-    const next = [401, 403, 404].includes(status) ? `: check that ${tokenVariable} may write comments` : '';
-    const message = `${method} ${url} failed with HTTP ${status} (${oneLine(text).slice(0, 200)})${next}`;
-    throw new CliError(message, 1, { code: status === 403 ? 'FORBIDDEN' : 'FAILED' });
+    for (let attempt = 0; ; attempt++) {
+      const response = await openRequest(url, {
+        method,
+        headers: { authorization: `Bearer ${token}`, 'content-type': 'application/json', 'user-agent': 'strata' },
+        ...(body && { body: JSON.stringify(body) }),
+        signal: AbortSignal.timeout(TIMEOUT_MS),
+      });
+      const [status, text] = [response.statusCode ?? 0, await readText(response)];
+      if (status < 300) return JSON.parse(text) as unknown;
+      const problem = `${method} ${url} failed with HTTP ${status} (${oneLine(text).slice(0, 200)})`;
+      const pauseMs = rateLimitMs({ status, headers: response.headers, text }, attempt, Date.now());
+      if (pauseMs === undefined) {
+        const next = [401, 403, 404].includes(status) ? `: check that ${tokenVariable} may write comments` : '';
+        throw new CliError(`${problem}${next}`, 1, { code: status === 403 ? 'FORBIDDEN' : 'FAILED' });
+      }
+      const limit = `the rate limit lasts ${formatDuration(pauseMs)}`;
+      if ((pausedMs += pauseMs) > PAUSES_MS_MAX) throw new CliError(`${problem}: ${limit}, so run the job again later`);
+      context.printError(`waiting, because ${limit}`);
+      await sleep(pauseMs);
+    }
   };
+}
+
+/** Returns how long to wait, or undefined if the response is no rate limit. GitHub also uses status 403 for one. */
+export function rateLimitMs(
+  { status, headers, text }: { readonly status: number; readonly headers: IncomingHttpHeaders; readonly text: string },
+  attempt: number,
+  nowMs: number,
+): number | undefined {
+  const after = headers['retry-after'];
+  const isUsedUp = (headers['x-ratelimit-remaining'] ?? headers['ratelimit-remaining']) === '0';
+  if (status !== 429 && !(status === 403 && (after !== undefined || isUsedUp || /rate limit/i.test(text)))) {
+    return undefined;
+  }
+  const resetMs = isUsedUp ? 1000 * Number(headers['x-ratelimit-reset'] ?? headers['ratelimit-reset']) : NaN;
+  const asked = [1000 * Number(after), Date.parse(after ?? '') - nowMs, resetMs - nowMs].find(Number.isFinite);
+  return Math.max(asked ?? DEFAULT_PAUSE_MS * 2 ** attempt, PAUSE_MS_MIN * 2 ** attempt);
 }
 
 function required(environment: NodeJS.ProcessEnv, name: string): string {
