@@ -11,7 +11,7 @@ import type { ComparedCluster } from './diff/compare-databases.ts';
 import { withLockYielding, type Watch } from './lock-yielding.ts';
 import { notesOnLeftOut } from './unmerged-relations.ts';
 import { type DoneAlone, mergeRows } from './merge-rows.ts';
-import { DEADLOCK, DISK_FULL, LOCK_FAILURES } from './core/attempt.ts';
+import { DEADLOCK, DISK_FULL, LOCK_FAILURES, withHint } from './core/attempt.ts';
 import type { OpenMerge } from './core/open-merge.ts';
 import { SpoolStore } from './core/spool.ts';
 import { notesOnShardedViews, refreshViews, viewsToRefresh } from './schema/refreshed-views.ts';
@@ -210,9 +210,13 @@ function addResult(sharded: Merged, { conflicts, settledIds }: ShardResult): voi
 /** Converts an error from a deferred user trigger at the end of the merge into a `conflict`. */
 function refuseAtEnd(error: Error): never {
   if (!(error instanceof DatabaseError) || LOCK_FAILURES.has(error.code ?? '')) throw error;
-  throw new StrataError('conflict', `Postgres rejected the merge at commit, so nothing was merged: ${error.message}`, {
-    cause: error,
-  });
+  throw new StrataError(
+    'conflict',
+    `Postgres rejected the merge at commit, so nothing was merged: ${withHint(error)}`,
+    {
+      cause: error,
+    },
+  );
 }
 
 /** The merge's result for one database. `client` is absent if the merge skips that database. */

@@ -22,6 +22,12 @@ export const VIOLATIONS: Readonly<Record<string, MergeConflictKind>> = {
   '23P01': 'exclusion',
 };
 
+/** Returns an error's message with Postgres' hint, which may say that the branch cannot connect to other servers. */
+export function withHint(error: Error, message = error.message): string {
+  const { hint } = error as DatabaseError;
+  return hint === undefined ? message : `${message}; ${hint.replace(/\.$/, '')}`;
+}
+
 /**
  * Runs `work` in a savepoint. If Postgres rejects it, rolls back and returns the error. A lock timeout, a deadlock or a
  * lack of space is thrown instead, because it is no conflict.

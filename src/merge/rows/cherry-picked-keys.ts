@@ -3,6 +3,7 @@ import type { Client, DatabaseError } from 'pg';
 import type { Cells, CherryPickedRows, RowChange } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { ownRows } from '../../postgres/sql-text.ts';
+import { withHint } from '../core/attempt.ts';
 import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
 import { withDatabaseOwnersPath } from '../core/owners-path.ts';
 import type { Side, TablePair } from '../diff/table-pairs.ts';
@@ -98,7 +99,7 @@ async function findKeys(
     const { rows } = await withDatabaseOwnersPath(client)(() => client.query<(string | null)[]>({ text, ...extended }));
     return rows.map((row) => JSON.stringify(row));
   } catch (error) {
-    throw new StrataError('bad-request', `${JSON.stringify(where)}: ${(error as Error).message}`);
+    throw new StrataError('bad-request', `${JSON.stringify(where)}: ${withHint(error as Error)}`);
   }
 }
 

@@ -19,6 +19,7 @@ import { AlreadyMerged, isSmall } from './already-merged.ts';
 import { isNamed } from '../diff/compare-databases.ts';
 import { compareRows, isInKeyOrder } from '../diff/compare-rows.ts';
 import { Composites } from './composites.ts';
+import { withHint } from '../core/attempt.ts';
 import { conflictMessage, verbatimMessage } from '../core/conflict-messages.ts';
 import { BOTH_SIDES, type Conflicts } from '../core/conflicts.ts';
 import type { WrittenTable } from './constraints.ts';
@@ -74,9 +75,9 @@ const SCANNED_ROWS = tunable('MERGE_SCANNED_COUNT', 50_000);
 const SCANNED_CHARACTERS = 8 * 1024 * 1024;
 /**
  * The SQLSTATE classes of errors that user functions or merge rules cause, such as raised exceptions and missing
- * objects or privileges.
+ * objects or privileges, or a failed connection to another server.
  */
-const OF_USERS = /^(?:P0|42|2F|38|39|0A)/;
+const OF_USERS = /^(?:P0|42|2F|38|39|0A|08001|HV)/;
 const NOT_RENUMBERED = 'no rows are renumbered because it is unknown which rows came from another merge';
 const NOT_PAIRED = 'too many rows are new to look for those that both branches inserted under different keys';
 const PICKED_UNSURE =
@@ -226,7 +227,7 @@ export class ChangeMerge {
       const { schema, name } = this.#pair.table;
       if (OF_USERS.test(error.code ?? '')) {
         const where = error.where === undefined ? '' : ` (${error.where.split('\n').at(-1)})`;
-        const reason = `${error.message}${where}`;
+        const reason = withHint(error, `${error.message}${where}`);
         const message = `Postgres rejected the rows of ${schema}.${name}, so nothing was merged: ${reason}`;
         throw new StrataError('conflict', message, { cause: error });
       }

@@ -8,6 +8,7 @@
 import type { Client } from 'pg';
 import { fileKey, type RowComparison } from '../../api/row-comparison.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
+import { withHint } from '../core/attempt.ts';
 import type { MergedSides, OpenMerge, StaleReason } from '../core/open-merge.ts';
 import { type Owned, withOwnersPath } from '../core/owners-path.ts';
 import { Dependents, readRelations } from '../derived/dependents.ts';
@@ -82,7 +83,7 @@ export async function refreshViews(
       await ours.query('RELEASE refreshing');
     } catch (error) {
       await ours.query('ROLLBACK TO refreshing; RELEASE refreshing');
-      notes.push(`${view} needs a refresh: ${(error as Error).message}`);
+      notes.push(`${view} needs a refresh: ${withHint(error as Error)}`);
     }
   }
   const readers = await Dependents.find(ours, { objects: await readRelations(ours, views) });

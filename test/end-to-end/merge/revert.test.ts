@@ -67,6 +67,14 @@ test('a time range can be reverted for some tables and rows only', async () => {
   assert.deepEqual(counts(await revert(...open)), { orders: [0, 1, 0] });
 });
 
+test("a preview keeps Postgres' hint that it cannot connect to other servers", async () => {
+  await platform.psql('CREATE EXTENSION dblink; CREATE TABLE linked (id int PRIMARY KEY)');
+  const id = await mistake('linked', 'INSERT INTO linked VALUES (1)');
+  const where = `dblink_connect('${platform.connectionString}') = 'OK'`;
+  assert.match(await refusal(id, '--preview', '--table', 'linked', '--where', where), /connect(ions)? .*other servers/);
+  await platform.psql('DROP EXTENSION dblink; DROP TABLE linked');
+});
+
 test('the revert of TRUNCATE advances the sequence that it restarted, also for one table', async () => {
   const id = await mistake('orders', 'TRUNCATE orders RESTART IDENTITY');
   assert.deepEqual(counts(await revert(id, '--table', 'orders')), { orders: [300, 0, 0] });
