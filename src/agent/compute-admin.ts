@@ -39,7 +39,7 @@ import { readTables } from './database-tables.ts';
 import { findRow } from './history/find-row.ts';
 import { testCondition } from './history/test-condition.ts';
 import { applyGrants } from './imported-grants.ts';
-import { finishRecording, startRecording } from './recording/recording.ts';
+import { finishRecording, readTableSizes, startRecording } from './recording/recording.ts';
 import { rehearseScript, runScript } from './scripts/run-script.ts';
 import { endScriptSession } from './scripts/script-session.ts';
 
@@ -159,6 +159,10 @@ export class LocalComputeAdmin implements ComputeAdmin {
 
   async finishRecording(endpointId: string): Promise<Recording> {
     return finishRecording(this.#computes.requireWriter(endpointId));
+  }
+
+  async tableSizes(endpointId: string, database: string): Promise<Record<string, number>> {
+    return readTableSizes(this.#computes.requireWriter(endpointId), database);
   }
 
   async rehearseScript(endpointId: string, job: ScriptJob, signal: AbortSignal): Promise<RehearsedScript> {

@@ -206,6 +206,8 @@ export interface ComputeAdmin extends ScriptRunner, PastQueries {
   startRecording(endpointId: string): Promise<void>;
   /** Ends the users' sessions and the recording, and returns its report. */
   finishRecording(endpointId: string): Promise<Recording>;
+  /** Returns the sizes of a database's logged tables, by their names in a recording. Needs cluster version 19. */
+  tableSizes(endpointId: string, database: string): Promise<Readonly<Record<string, number>>>;
   /** Throws `bad-request` with Postgres' own message if this version rejects one of the settings. */
   checkSettings(pgVersion: number, settings: PgSettings, pgBuild?: PgBuildName): Promise<void>;
   /** Replaces the platform's stored list of allowed extensions, also in running computes. */

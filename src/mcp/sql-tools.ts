@@ -1,6 +1,7 @@
 /** The MCP tools that run the client's SQL. databases.ts decides where it runs. */
 import * as z from 'zod';
 import { NO_OUTBOUND } from '../api/settings/read-only-settings.ts';
+import { worstLock } from '../api/v2/rehearsal/worst-lock.ts';
 import { rehearse } from '../library/rehearsal.ts';
 import { assertCopyable } from './caller.ts';
 import { withDirectSession, withSession } from './databases.ts';
@@ -104,7 +105,15 @@ export const sqlTools: Tools = {
         (copy) => withDirectSession(caller, target, input, migrate, { copy }),
         { signal: caller.signal },
       );
-      const outcome = failed?.message ?? 'The migration succeeded. Check the locks and rewrites of its statements.';
+      const worst = worstLock(report)?.statement.number;
+      const outcome = [
+        failed?.message ?? 'The migration succeeded.',
+        ...(report.unjudged ? ['That may not hold for production: read data.unjudged.'] : []),
+        ...(worst === undefined ? [] : [`Check the locks and rewrites, above all of statement ${worst}.`]),
+        ...(report.statements.some((each) => each.nonblocking_sql)
+          ? ['Prefer the nonblocking_sql of a statement.']
+          : []),
+      ].join(' ');
       const message = `${outcome} The copy was deleted, and the branch is unchanged.`;
       return { message, data: { ...failed?.data, ...report }, isError: failed !== undefined };
     },

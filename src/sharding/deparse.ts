@@ -61,7 +61,9 @@ export function meaning(tree: unknown): unknown {
 function withQuotedConstraint(statement: Node): Node {
   return replaced(statement, (node) => {
     const { conname } = node as InferClause;
-    return conname === undefined ? undefined : ({ conname: quoteName(conname) } as unknown as Node);
+    return conname === undefined || 'contype' in node
+      ? undefined
+      : ({ conname: quoteName(conname) } as unknown as Node);
   });
 }
 

@@ -360,6 +360,10 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
 
   async startRecording(): Promise<void> {}
 
+  async tableSizes() {
+    return {};
+  }
+
   async finishRecording() {
     return { statement_count: 0, duration_ms: 0, storage_wait_ms: 0, longest_lock_ms: 0, statements: [], notes: [] };
   }

@@ -25,6 +25,11 @@ export interface Relation {
   readonly table: number;
   readonly file: number;
   readonly bytes: number;
+  /** For a table or a partitioned table, its schema and its name, without quotes. */
+  readonly names?: readonly [schema: string, name: string] | null;
+  /** For a partition, the table that it belongs to. */
+  readonly parent?: number | null;
+  readonly isUnlogged?: boolean;
   /** For a table with statistics, the estimated number of rows in a page. */
   readonly rowsPerPage?: number | null;
   /** For a unique index, the number of its key columns. */

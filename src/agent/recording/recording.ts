@@ -26,6 +26,9 @@ const RELATIONS = `
       'kind', c.relkind,
       'table', coalesce(toasted.oid, indrelid, c.oid)::int8,
       'file', c.relfilenode::int8,
+      'names', CASE WHEN c.relkind IN ('r', 'p', 'm') THEN ARRAY[nspname, c.relname] END,
+      'parent', (SELECT inhparent::int8 FROM pg_inherits WHERE inhrelid = c.oid AND c.relispartition),
+      'isUnlogged', c.relpersistence = 'u',
       'rowsPerPage', CASE WHEN c.reltuples > 0 THEN c.reltuples / nullif(c.relpages, 0) END,
       'uniqueColumns', CASE WHEN indisunique THEN indnkeyatts END,
       'bytes', CASE WHEN c.relkind IN ('r', 'm') THEN coalesce(pg_relation_size(c.oid), 0) ELSE 0 END
@@ -45,10 +48,7 @@ export async function startRecording(compute: Compute): Promise<void> {
     await endSessions(admin);
     const catalog: Record<number, RecordedDatabase> = {};
     for (const { oid, name } of (await admin.query<{ oid: number; name: string }>(DATABASES)).rows) {
-      const { rows } = await withAdminSession(compute.adminAddress, name, (client) =>
-        client.query<Pick<RecordedDatabase, 'relations'>>(RELATIONS),
-      );
-      catalog[oid] = { name, relations: rows[0]!.relations };
+      catalog[oid] = { name, relations: await readRelations(compute, name) };
     }
     compute.createRecording(JSON.stringify(catalog));
     await endSessions(admin);
@@ -74,7 +74,32 @@ export async function finishRecording(compute: Compute): Promise<Recording> {
     if (report === undefined) report = new Report(JSON.parse(line) as Catalog);
     else report.add(JSON.parse(line) as RecordedEvent);
   }
-  return report!.finish();
+  const recording = report!.finish();
+  if (recording.longest_lock_ms === 0) return recording;
+  // Load the parser only if there is a lock to avoid.
+  const { withNonblockingSql } = await import('./nonblocking-sql.ts');
+  return withNonblockingSql(recording, report!.catalog);
+}
+
+/** Returns the size of each table, by the name under which a recording lists it. */
+export async function readTableSizes(compute: Compute, database: string): Promise<Record<string, number>> {
+  const tables = Object.values(await readRelations(compute, database)).filter(({ names }) => names);
+  const logged = tables.filter(({ isUnlogged }) => !isUnlogged);
+  return Object.fromEntries(logged.map(({ name, bytes }) => [name, bytes]));
+}
+
+async function readRelations(compute: Compute, database: string): Promise<RecordedDatabase['relations']> {
+  const { rows } = await withAdminSession(compute.adminAddress, database, (client) =>
+    client.query<Pick<RecordedDatabase, 'relations'>>(RELATIONS),
+  );
+  const { relations } = rows[0]!;
+  // A partitioned table has the size of its partitions.
+  for (const { kind, bytes, parent } of Object.values(relations)) {
+    for (let oid = kind === 'r' ? parent : null; oid && relations[oid]; oid = relations[oid]!.parent) {
+      relations[oid] = { ...relations[oid]!, bytes: relations[oid]!.bytes + bytes };
+    }
+  }
+  return relations;
 }
 
 /** Splits only at line feeds. Node's readline also splits at U+2028 and U+2029, which JSON does not escape. */

@@ -3,9 +3,14 @@
  * recording started are reported. Locks on a new index count only after the statement that created it. That statement's
  * exclusive lock blocks nothing, because other sessions see the index only after the commit.
  */
-import { isQuickQuery, type RecordedStatement, type Recording } from '../../api/v2/rehearsal/recordings.ts';
+import {
+  isQuickQuery,
+  type ReadTable,
+  type RecordedStatement,
+  type Recording,
+} from '../../api/v2/rehearsal/recordings.ts';
 import { withoutPassword } from '../../base/log-line.ts';
-import type { Catalog, RecordedDatabase, RecordedEvent, StatementEvent } from './events.ts';
+import type { Catalog, RecordedDatabase, RecordedEvent, Relation, StatementEvent } from './events.ts';
 import { isIndexScanOfTable } from './index-scans.ts';
 import { heldUs, LockSpans, locksOf, type Span } from './lock-spans.ts';
 
@@ -49,16 +54,17 @@ interface Session {
 }
 
 export class Report {
-  readonly #catalog: Catalog;
+  readonly catalog: Catalog;
   readonly #sessions = new Map<string, Session>();
   readonly #statements: Statement[] = [];
   /** The files that tables have received. A rollback returns a table to an earlier file, which is not a rewrite. */
   readonly #files = new Set<string>();
   readonly #notes = new Set<string>();
+  readonly #readTables = new Map<Relation, ReadTable>();
   #lastUs = 0;
 
   constructor(catalog: Catalog) {
-    this.#catalog = catalog;
+    this.catalog = catalog;
   }
 
   add(event: RecordedEvent): void {
@@ -74,6 +80,7 @@ export class Report {
     }
     const relation = database.relations[event.relation];
     if (relation === undefined) return;
+    if (event.kind === 'usage') this.#noteRead(database, relation.table);
     if (event.kind === 'lock') locks.lock(event);
     else if (event.kind === 'unlock') locks.unlock(event);
     else if (event.kind === 'drop') effects.dropped.add(event.relation);
@@ -111,14 +118,21 @@ export class Report {
       longest_lock_ms: Math.max(0, ...statements.map(({ locks }) => locks[0]?.held_ms ?? 0)),
       statements,
       notes: [...this.#notes],
+      read_tables: [...this.#readTables.values()],
     };
+  }
+
+  #noteRead({ name: database, relations }: RecordedDatabase, oid: number): void {
+    const table = relations[oid];
+    if (table === undefined || !'rm'.includes(table.kind)) return;
+    this.#readTables.set(table, { database, name: table.name, bytes: table.bytes, is_unlogged: !!table.isUnlogged });
   }
 
   #sessionOf({ pid, database: oid }: RecordedEvent): Session {
     const key = `${pid} ${oid}`;
     let session = this.#sessions.get(key);
     if (session === undefined) {
-      const database = this.#catalog[oid] ?? { name: '', relations: {} };
+      const database = this.catalog[oid] ?? { name: '', relations: {} };
       const locks = new LockSpans(database.relations);
       session = { number: this.#sessions.size + 1, database, locks, effects: noEffects(), uncommitted: [] };
       this.#sessions.set(key, session);
@@ -146,6 +160,7 @@ export class Report {
     if (event.command === 'PREPARE TRANSACTION') {
       this.#notes.add('The locks of a prepared transaction are counted only until PREPARE TRANSACTION.');
     }
+    for (const table of statement.rewrites) this.#noteRead(session.database, table);
     this.#statements.push(statement);
     session.last = statement;
     session.effects = noEffects();
@@ -160,19 +175,22 @@ export class Report {
   }
 
   /**
-   * Selects the statements to report: the last error, the first scan, the longest locks, and then the slowest. Quick
-   * queries come last.
+   * Selects the statements to report: the last error, the first scans of tables, the longest locks, and then the
+   * slowest. Quick queries come last.
    */
   #listed(): readonly Statement[] {
     const all = this.#statements;
     if (all.length <= STATEMENTS_MAX) return all;
     this.#notes.add(`Only the ${STATEMENTS_MAX} statements with the longest locks and durations are listed.`);
     const lastError = all.findLast(({ event }) => event.error !== undefined);
-    const firstScan = all.find(({ rewrites, scans }) => rewrites.length + scans.length > 0);
+    const scanned = new Set<number>();
+    const isFirstScan = ({ rewrites, scans }: Statement): boolean =>
+      [...rewrites, ...scans].filter((table) => scanned.size < scanned.add(table).size).length > 0;
+    const firstScans = new Set(all.filter(isFirstScan).slice(0, STATEMENTS_MAX / 2));
     const ranked = all.map((statement) => {
       const { spans, event } = statement;
       const lockUs = spans.reduce((most, span) => Math.max(most, heldUs(span, this.#lastUs) + 1), 0);
-      const isRequired = statement === lastError || statement === firstScan;
+      const isRequired = statement === lastError || firstScans.has(statement);
       const us = isQuickQuery(summaryOf(statement)) ? -1 : event.atUs - event.startUs;
       return { statement, lockUs: isRequired ? Number.MAX_VALUE : lockUs, us };
     });

@@ -1,5 +1,6 @@
 /** Puts the facts of a rehearsal into words, for both the text and the Markdown report, and checks its limits. */
 import { isQuickQuery, type RecordedStatement, type TableLock } from '../../api/v2/rehearsal/recordings.ts';
+import { longestLock, underestimatedLocks, worstLock } from '../../api/v2/rehearsal/worst-lock.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
 import { diffText } from '../../library/diff-text.ts';
 import type { Rehearsal } from '../../library/rehearsal.ts';
@@ -27,7 +28,7 @@ const NOTABLE_WAIT_SHARE = 0.1;
 const QUICK_QUERIES_SHOWN_MAX = 5;
 
 export function failuresOf(rehearsal: Rehearsal, { maxLock, failOnScan, allowErrors }: Limits): string[] {
-  const { exit_code: exitCode, statement_count: count, longest_lock_ms: longestMs, statements } = rehearsal;
+  const { exit_code: exitCode, statement_count: count, statements } = rehearsal;
   const failures = exitCode === 0 ? [] : [`the command failed with exit status ${exitCode}`];
   if (exitCode === 0 && count === 0) {
     failures.push('the command sent no statement to the branch: check that it connects to DATABASE_URL');
@@ -38,10 +39,17 @@ export function failuresOf(rehearsal: Rehearsal, { maxLock, failOnScan, allowErr
     const next = 'correct it, or pass --allow-errors if the tool expects that error';
     failures.push(`statement ${failed.number} failed, although the command succeeded: ${next}`);
   }
-  const longest = statements.find(({ locks }) => locks[0]?.held_ms === longestMs);
-  if (maxLock !== undefined && longest !== undefined && longestMs > maxLock) {
-    const held = withWait(longestMs, longest.locks[0]!.storage_wait_ms);
-    failures.push(`statement ${longest.number} blocked a table for ${held}, and the limit is ${formatMs(maxLock)}`);
+  const [longest, [unmeasured]] = [longestLock(rehearsal), underestimatedLocks(rehearsal)];
+  if (maxLock !== undefined && longest !== undefined && longest.lock.held_ms > maxLock) {
+    const held = withWait(longest.lock.held_ms, longest.lock.storage_wait_ms);
+    failures.push(
+      `statement ${longest.statement.number} blocked a table for ${held}, and the limit is ${formatMs(maxLock)}`,
+    );
+  } else if (maxLock !== undefined && unmeasured !== undefined) {
+    failures.push(
+      `the limit of ${formatMs(maxLock)} cannot be checked, because statement ${unmeasured.statement.number} reads a ` +
+        `blocked table (${sizesOf(unmeasured.lock)}): avoid that, or rehearse on a branch that has the rows`,
+    );
   }
   const scanning = statements.find(({ rewrites, scans }) => rewrites.length + scans.length > 0);
   if (failOnScan && scanning !== undefined) {
@@ -50,14 +58,21 @@ export function failuresOf(rehearsal: Rehearsal, { maxLock, failOnScan, allowErr
   return failures;
 }
 
-export function summaryOf(rehearsal: Rehearsal, quote: Quote): string {
-  const { statement_count: count, duration_ms: durationMs, longest_lock_ms: longestMs, statements } = rehearsal;
-  const longest = statements.find(({ locks }) => locks[0]?.held_ms === longestMs);
-  const ran = `${formatCount(count, 'statement')} ran in ${formatMs(durationMs)}`;
-  const total = `${ran} on a copy of ${quote(rehearsal.parent)}.`;
-  if (longest === undefined) return `${total} No existing table was blocked.`;
-  const table = quote(longest.locks[0]!.table);
-  return `${total} The longest lock, by statement ${longest.number}, blocked ${table} for ${formatMs(longestMs)}.`;
+export function verdictOf({ failures, unjudged }: CheckedRehearsal): string {
+  return failures.length > 0 ? 'failed' : unjudged ? 'passed, but could not judge everything' : 'passed';
+}
+
+/** Returns the statement that has probably ended the command, or else the first one that failed. */
+export function failedStatement({ exit_code: exitCode, statements }: Rehearsal): RecordedStatement | undefined {
+  return statements.filter(({ error }) => error !== undefined).at(exitCode === 0 ? 0 : -1);
+}
+
+export function summaryOf(rehearsal: Rehearsal, quote: Quote): string[] {
+  const { statement_count: count, duration_ms: durationMs, parent } = rehearsal;
+  const total = `${formatCount(count, 'statement')} ran in ${formatMs(durationMs)} on a copy of ${quote(parent)}.`;
+  const worst = worstLock(rehearsal);
+  if (worst === undefined) return ['No existing table was blocked.', total];
+  return [`The worst lock, at statement ${worst.statement.number}, ${lockText(worst.lock, quote)}.`, total];
 }
 
 /**
@@ -96,9 +111,6 @@ export function warningsOf({ statements, duration_ms: durationMs, storage_wait_m
         'With those pages cached, they take less time.',
     );
   }
-  if (locks.length > 0 && locks.every((lock) => lock.table_bytes === 0)) {
-    warnings.push('The locked tables are empty on this branch. With rows, scans and rewrites take longer.');
-  }
   if (locks.some((lock) => !lock.has_lock_timeout)) {
     warnings.push('lock_timeout was not set. While a lock waits for a long transaction, it already blocks the table.');
   }
@@ -126,21 +138,31 @@ export function shortSql({ sql }: RecordedStatement): string {
   return characters.length > SQL_LENGTH_MAX ? `${characters.slice(0, SQL_LENGTH_MAX).join('')}…` : characters.join('');
 }
 
+/** Unlike `oneLine`, it keeps the spaces within string constants, because the user runs the result. */
+export function printableSql(sql: string): string {
+  return `${sql.replaceAll(/[\p{Cc}\p{Bidi_Control}\u2028\u2029]/gu, '\uFFFD')};`;
+}
+
 /** Collapses white space, and removes the characters that control a terminal or the direction of text. */
 export function oneLine(text: string): string {
   return text.replaceAll(/[\s\p{Cc}\p{Bidi_Control}]+/gu, ' ').trim();
 }
 
 function lockText(lock: TableLock, quote: Quote): string {
-  const { table, table_bytes: bytes, mode, index, count } = lock;
+  const { table, table_bytes: bytes, production_bytes: productionBytes, mode, index, count } = lock;
   const details = [
     index === undefined ? mode : `${mode} on ${quote(index)}`,
-    ...(bytes > 0 ? [`${formatBytes(bytes)} table`] : []),
+    ...(bytes > 0 || productionBytes !== undefined ? [sizesOf(lock)] : []),
     ...(count > 1 ? [`the longest of ${count} times`] : []),
   ];
   const blocked = lock.blocks.replaceAll('_', ' ');
   const held = withWait(lock.held_ms, lock.storage_wait_ms);
   return `blocks ${blocked} of ${quote(table)} for ${held}: ${details.join(', ')}`;
+}
+
+function sizesOf({ table_bytes: bytes, production_bytes: productionBytes }: TableLock): string {
+  const here = bytes === 0 ? 'empty table' : `${formatBytes(bytes)} table`;
+  return productionBytes === undefined ? here : `${here}, ${formatBytes(productionBytes)} in production`;
 }
 
 function withWait(durationMs: number, waitMs: number): string {

@@ -14,7 +14,7 @@ import { sessionUri } from '../projects/connect.ts';
 import { nodeTrust } from '../projects/remote-uri.ts';
 import { programEnvironment } from '../../library/environment/program-environment.ts';
 import { failuresOf, type Limits } from './findings.ts';
-import { rehearsalMarkdown } from './report-markdown.ts';
+import { rehearsalMarkdown, UNFINISHED_MARKDOWN } from './report-markdown.ts';
 import { rehearsalText } from './report-text.ts';
 
 interface RehearseOptions extends Limits {
@@ -55,7 +55,11 @@ export function rehearseCommand(
   return withRowRisks(command)
     .usage('[options] -- <program> [arguments]')
     .option('--parent <branch>', 'name or ID of the branch to copy (default: as for "branches create")')
-    .option('--max-lock <duration>', 'fail if a table is blocked for longer, such as 500ms or 2s', durationMs)
+    .option(
+      '--max-lock <duration>',
+      'fail if a table is blocked for longer, such as 500ms, or is too small to tell',
+      durationMs,
+    )
     .option('--fail-on-scan', 'fail if a table is rewritten or scanned while it is blocked, whatever its size')
     .option('--allow-errors', 'pass even if statements fail, provided that the program succeeds')
     .option('--keep-as <name>', 'keep the branch under this name; the next rehearsal with this name resets it')
@@ -76,7 +80,11 @@ export function rehearseCommand(
         keepAs: options.keepAs,
         skipsRows: !options.rowDiff,
         signal,
-      }).catch((error: unknown) => (signal.aborted ? undefined : Promise.reject(error)));
+      }).catch((error: unknown) => {
+        // Replace the comment of an earlier run, which may have passed.
+        if (options.output === 'markdown') context.print(UNFINISHED_MARKDOWN);
+        if (!signal.aborted) throw error;
+      });
       if (rehearsal === undefined || signal.aborted) return exit(128 + (signal.reason as number));
       const report = { ...rehearsal, failures: failuresOf(rehearsal, options) };
       if (options.output === 'json') context.print(JSON.stringify(report, undefined, 2));

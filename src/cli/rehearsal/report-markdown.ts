@@ -6,48 +6,75 @@
  * rows. Each section has a size limit, and together they stay below GitHub's limit of 65,536 characters.
  */
 import type { RecordedStatement } from '../../api/v2/rehearsal/recordings.ts';
+import { worstLock } from '../../api/v2/rehearsal/worst-lock.ts';
 import { formatCount } from '../../base/format.ts';
 import {
   type CheckedRehearsal,
   diffsOf,
   durationOf,
+  failedStatement,
   findingsOf,
   oneLine,
+  printableSql,
   shortSql,
   shownStatements,
   summaryOf,
+  verdictOf,
   warningsOf,
 } from './findings.ts';
 
-/** The size limit of each of the four long sections. */
-const SECTION_BYTES_MAX = 13_000;
+/** The size limit of each of the five long sections. */
+const SECTION_BYTES_MAX = 10_000;
 const NOTES_BYTES_MAX = 4000;
 const FINDINGS_MAX = 8;
 
+export const UNFINISHED_MARKDOWN =
+  '### Migration rehearsal failed\n\nIt ended without a report. See the log of the job.';
+
 export function rehearsalMarkdown(rehearsal: CheckedRehearsal): string {
-  const { branch, failures, notes } = rehearsal;
+  const { branch, failures, notes, unjudged = [] } = rehearsal;
   const { shown: statements, notes: omissions } = shownStatements(rehearsal);
-  const notable = statements.filter((statement) => cellOf(statement) !== '');
-  const remarks = [...omissions, ...warningsOf(rehearsal), ...notes.map(code)];
+  const [failed, worst] = [failedStatement(rehearsal), worstLock(rehearsal)?.statement];
+  // A size limit cuts off the end of the table, so the important statements come first.
+  const rank = (each: RecordedStatement): number =>
+    [each === failed, each === worst, each.error, each.rewrites[0] ?? each.scans[0], true].findIndex(Boolean);
+  const notable = statements.filter((statement) => cellOf(statement) !== '').sort((a, b) => rank(a) - rank(b));
+  const alternatives = statements.flatMap(({ number, nonblocking_sql: steps }) =>
+    steps ? [[`-- Instead of statement ${number}`, ...steps.map(printableSql)].join('\n')] : [],
+  );
   const all = table(['#', 'Statement', 'Duration'], statements.map(columnsOf));
+  const kept = branch === undefined ? [] : [`The result is in database branch ${code(branch)}.`];
   return [
-    `### Migration rehearsal ${failures.length > 0 ? 'failed' : 'passed'}`,
-    failures.map((failure) => `- **${failure[0]!.toUpperCase()}${failure.slice(1)}.**`).join('\n'),
-    summaryOf(rehearsal, code) + (branch === undefined ? '' : ` The result is in database branch ${code(branch)}.`),
+    `### Migration rehearsal ${verdictOf(rehearsal)}`,
+    list([
+      ...failures.map((failure) => `**${failure[0]!.toUpperCase()}${failure.slice(1)}.**`),
+      ...(failed
+        ? [`Statement ${failed.number} failed with SQLSTATE ${code(failed.error!.code)}: ${code(shortSql(failed))}`]
+        : []),
+    ]),
+    [...summaryOf(rehearsal, code), ...kept].join(' '),
+    list(unjudged.map(code)),
     table(
       ['#', 'Statement', 'Duration', 'Effect'],
       notable.map((statement) => [...columnsOf(statement), cellOf(statement)]),
     ),
-    within(
-      NOTES_BYTES_MAX,
-      remarks.map((remark) => `- ${remark}`),
-      '- ',
-    ).join('\n'),
-    ...diffsOf(rehearsal).map(([title, text]) => `#### ${title}\n\n${codeBlock(text)}`),
+    alternatives.length > 0
+      ? `#### Without blocking\n\nCommit each statement separately.\n\n${codeBlock(alternatives)}`
+      : '',
+    list([...omissions, ...warningsOf(rehearsal), ...notes.map(code)]),
+    ...diffsOf(rehearsal).map(([title, text]) => `#### ${title}\n\n${codeBlock(text.split('\n'))}`),
     statements.length > notable.length ? `<details><summary>All statements</summary>\n\n${all}\n\n</details>` : '',
   ]
     .filter((section) => section !== '')
     .join('\n\n');
+}
+
+function list(items: readonly string[]): string {
+  return within(
+    NOTES_BYTES_MAX,
+    items.map((item) => `- ${item}`),
+    '- ',
+  ).join('\n');
 }
 
 function columnsOf(statement: RecordedStatement): string[] {
@@ -75,11 +102,14 @@ function code(text: string): string {
   return /^`|`$|^$/.test(line) ? `${fence} ${line} ${fence}` : `${fence}${line}${fence}`;
 }
 
-/** Formats text as an indented, fenced code block. Markdown removes the fence's indentation from each line. */
-function codeBlock(text: string): string {
+/**
+ * Formats an indented, fenced code block. Markdown removes the fence's indentation from each line. A piece is shown
+ * whole, or not at all.
+ */
+function codeBlock(pieces: readonly string[]): string {
   const lines = within(
     SECTION_BYTES_MAX,
-    text.split('\n').map((line) => ` ${line}`),
+    pieces.map((piece) => ` ${piece.replaceAll('\n', '\n ')}`),
     ' ',
   ).join('\n');
   const fence = fenceFor(lines, 3);

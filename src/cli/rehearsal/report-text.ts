@@ -1,35 +1,50 @@
 /** Formats the report of a rehearsal for a terminal. */
-import type { Rehearsal } from '../../library/rehearsal.ts';
 import {
+  type CheckedRehearsal,
   diffsOf,
   durationOf,
+  failedStatement,
   findingsOf,
   oneLine,
+  printableSql,
   shortSql,
   shownStatements,
   summaryOf,
+  verdictOf,
   warningsOf,
 } from './findings.ts';
 
-export function rehearsalText(rehearsal: Rehearsal): string {
+export function rehearsalText(rehearsal: CheckedRehearsal): string {
   const { shown, notes } = shownStatements(rehearsal);
   const width = String(rehearsal.statement_count).length;
   const durationWidth = Math.max(0, ...shown.map((statement) => durationOf(statement).length));
   const statements = shown.flatMap((statement) => {
-    const { number, error } = statement;
+    const { number, error, nonblocking_sql: steps } = statement;
     const details = [...findingsOf(statement, oneLine), ...(error ? [`failed: ${oneLine(error.message)}`] : [])];
+    const advice = steps ? ['to avoid that, commit each of these separately:', ...steps.map(indentedSql)] : [];
     return [
       `${String(number).padStart(width)}  ${durationOf(statement).padEnd(durationWidth)}  ${shortSql(statement)}`,
-      ...details.map((detail) => `${''.padStart(width + 2)}! ${detail}`),
+      ...[...details.map((detail) => `! ${detail}`), ...advice].map((line) => ''.padStart(width + 2) + line),
     ];
   });
-  const summary = [
-    summaryOf(rehearsal, oneLine),
+  const failed = failedStatement(rehearsal);
+  const verdict = [
+    `The rehearsal ${verdictOf(rehearsal)}.`,
+    ...rehearsal.failures.map((failure) => `! ${oneLine(failure)}`),
+    ...(failed ? [`Statement ${failed.number} failed: ${oneLine(failed.error!.message)}`] : []),
+    ...summaryOf(rehearsal, oneLine),
+    ...(rehearsal.unjudged ?? []).map(oneLine),
+  ];
+  const remarks = [
     ...notes,
     ...warningsOf(rehearsal),
     ...rehearsal.notes.map(oneLine),
     ...(rehearsal.branch === undefined ? [] : [`Branch ${oneLine(rehearsal.branch)} was kept.`]),
   ];
-  const sections = [statements, ...diffsOf(rehearsal).map(([title, text]) => [`${title}:`, text]), summary];
+  const sections = [verdict, statements, ...diffsOf(rehearsal).map(([title, text]) => [`${title}:`, text]), remarks];
   return sections.flatMap((lines) => (lines.length === 0 ? [] : [lines.join('\n')])).join('\n\n');
+}
+
+function indentedSql(sql: string): string {
+  return `  ${printableSql(sql)}`;
 }

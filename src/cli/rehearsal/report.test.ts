@@ -17,9 +17,14 @@ function reportOf(text: string, count: number, waitMs = 0): CheckedRehearsal {
     row_locks: many({ table: text, rows: 2, held_ms: 1 }, 50),
     rewrites: many(text, 50),
     scans: many(text, 50),
+    nonblocking_sql: [text],
     error: { code: '22P02', message: `a row's value ${text}` },
   };
-  const { error: _, ...plain } = { ...statement, locks: [], row_locks: [], rewrites: [], scans: [] };
+  const {
+    error: _,
+    nonblocking_sql: __,
+    ...plain
+  } = { ...statement, locks: [], row_locks: [], rewrites: [], scans: [] };
   const points = { base_lsn: '0/1', lsn: '0/2' };
   const objects = many({ change: 'added', kind: 'table', schema_name: text, name: text } as const);
   const counts = { inserted_rows: 1, updated_rows: 0, deleted_rows: 0 };
@@ -29,6 +34,7 @@ function reportOf(text: string, count: number, waitMs = 0): CheckedRehearsal {
     storage_wait_ms: waitMs,
     statements: [...many(statement, 40), ...many(plain, 460)],
     notes: many(text),
+    unjudged: many(text),
     failures: [],
     schema: { ...points, knows_renames: true, databases: [{ name: text, notes: [text], objects }] },
     rows: { ...points, databases: [{ name: text, notes: [text], tables, sequences: [] }] },
@@ -58,9 +64,34 @@ test('the Markdown of the largest migration fits into a GitHub comment, and says
   for (const text of ['t', '表'.repeat(63), '|'.repeat(130), '`'.repeat(130)]) {
     const markdown = rehearsalMarkdown(reportOf(text, 1000));
     assert(Buffer.byteLength(markdown) < 64_000, `${Buffer.byteLength(markdown)} bytes`);
-    assert.equal(markdown.match(/… and \d+ more lines/g)!.length, 5);
-    assert.match(markdown, /The longest lock, by statement 1/);
+    assert(markdown.match(/… and \d+ more lines/g)!.length >= 6);
+    assert.match(markdown, /The worst lock, at statement 1/);
   }
+});
+
+test('a report begins with its verdict, the failed statement and the worst lock, however long it is', () => {
+  const report = reportOf('orders', 1);
+  const { error, ...locking } = report.statements[0]!;
+  const statements = Array.from({ length: 400 }, (_, at) => ({ ...locking, number: at + 1 }));
+  const last = { ...locking, number: 401, sql: 'the last one', error: error! };
+  const failed = { ...report, exit_code: 3, failures: ['it failed'], statements: [...statements, last] };
+  assert.match(rehearsalText(failed), /^The rehearsal failed\.\n! it failed\nStatement 401 failed.*\nThe worst lock/);
+  assert.match(rehearsalMarkdown(failed).slice(0, 600), /Statement 401 failed with SQLSTATE `22P02`: `the last one`/);
+});
+
+test('a lock on a table that is far larger in production is the worst, and passes no limit', () => {
+  const report = reportOf('orders', 1);
+  const { error: _, ...first } = report.statements[0]!;
+  const lock = { ...first.locks[0]!, table: 'sessions', held_ms: 1, table_bytes: 0, production_bytes: 2 ** 30 };
+  const locking = { ...first, number: 2, locks: [lock], rewrites: [], scans: [] };
+  const brief = { ...report, statements: [first, locking] };
+  assert.deepEqual(failuresOf(brief, { maxLock: 500 }), []);
+  const scanning = {
+    ...report,
+    statements: [first, locking, { ...locking, number: 3, locks: [], scans: ['sessions'] }],
+  };
+  assert.match(failuresOf(scanning, { maxLock: 500 }).join(), /cannot be checked, because statement 3/);
+  assert.match(rehearsalText(scanning), /^.*could not judge.*\n.*statement 3.*empty table, 1 GB in production/);
 });
 
 test('a rehearsal report counts quick read-only queries, and lists only the notable statements', () => {

@@ -85,7 +85,7 @@ export function rehearsalLines(request: MergeRequest, rehearsal: ScriptRehearsal
   const next = `attach a corrected script with "strata merge-requests update ${request.number} --script FILE"`;
   return [
     '',
-    rehearsalText({ ...recording, parent: request.branch_name, exit_code: 0, schema, rows }),
+    rehearsalText({ ...recording, parent: request.branch_name, exit_code: 0, schema, rows, failures: problems }),
     ...writes,
     ...(steps.length > 1 ? [`These statements commit separately: ${ranges.join(', ')}.`] : []),
     ...notes.map((note) => `note: ${oneLine(note)}`),

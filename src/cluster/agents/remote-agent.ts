@@ -152,6 +152,7 @@ function remoteAdmin({ link, table }: RemoteAgentOptions): ComputeAdmin {
     prefetch: async (id, hotPages) => at(id).prefetch(id, hotPages),
     startRecording: async (id) => at(id).startRecording(id),
     finishRecording: async (id) => at(id).finishRecording(id),
+    tableSizes: async (id, database) => at(id).tableSizes(id, database),
     rehearseScript: async (id, job, signal) => at(id).rehearseScript(id, job, signal),
     runScript: async (id, job, journal) => at(id).runScript(id, job, journal),
     endScript: async (id, jobId) => at(id).endScript(id, jobId),

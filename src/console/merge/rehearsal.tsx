@@ -3,6 +3,7 @@ import { countRows } from '../../api/v2/client-helpers.ts';
 import type { ObjectDifference } from '../../api/v2/diffs.ts';
 import type { RecordedStatement } from '../../api/v2/rehearsal/recordings.ts';
 import type { ScriptRehearsal } from '../../api/v2/rehearsal/scripts.ts';
+import { worstLock } from '../../api/v2/rehearsal/worst-lock.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
 import { formatDuration } from '../format.ts';
 import { Failure } from '../parts/notice.tsx';
@@ -21,12 +22,19 @@ export function Rehearsal({ rehearsal }: { readonly rehearsal: ScriptRehearsal }
     ...tables.flatMap((table) => table.notes.map((note) => `${table.schema_name}.${table.name}: ${note}`)),
   ];
   const ranges = steps.map(({ first, last }) => (first === last ? first : `${first}–${last}`));
+  const worst = worstLock(recording);
   return (
     <section aria-labelledby="rehearsal">
       <h2 id="rehearsal">Rehearsal</h2>
       {problems.map((problem) => (
         <Failure key={problem} error={problem} />
       ))}
+      <p>
+        {worst === undefined
+          ? 'No existing table was blocked.'
+          : `The worst lock, at statement ${worst.statement.number}, blocks ${worst.lock.table} for ` +
+            `${formatDuration(worst.lock.held_ms)}.`}
+      </p>
       <p>
         The script ran for {formatDuration(recording.duration_ms)}, of which it waited{' '}
         {formatDuration(recording.storage_wait_ms)} for uncached pages.
@@ -49,6 +57,12 @@ export function Rehearsal({ rehearsal }: { readonly rehearsal: ScriptRehearsal }
                 <td>
                   <code>{each.sql}</code>
                   {each.error !== undefined && <div class="bad">{each.error.message}</div>}
+                  {each.nonblocking_sql !== undefined && (
+                    <details>
+                      <summary>Without blocking, if each statement commits separately</summary>
+                      <pre>{each.nonblocking_sql.map((sql) => `${sql};`).join('\n')}</pre>
+                    </details>
+                  )}
                 </td>
                 <td class="number">{formatDuration(each.duration_ms)}</td>
                 <td>

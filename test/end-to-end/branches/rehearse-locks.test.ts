@@ -99,7 +99,10 @@ after(() => deployment.destroy());
 type Connect = (...flags: string[]) => Promise<Client>;
 
 /** Rehearses what `migrate` does. Its connections stay open until the rehearsal ends them. */
-function rehearsing(migrate: (connect: Connect, branch: Branch) => Promise<unknown>): Promise<Rehearsal> {
+function rehearsing(
+  migrate: (connect: Connect, branch: Branch) => Promise<unknown>,
+  parent = main,
+): Promise<Rehearsal> {
   const run = async (branch: Branch) => {
     await migrate(async (...flags) => {
       const url = await cli(deployment, 'connection-string', branch.id, ...flags);
@@ -108,7 +111,7 @@ function rehearsing(migrate: (connect: Connect, branch: Branch) => Promise<unkno
     }, branch);
     return 0;
   };
-  return rehearse(api, main, run, { skipsRows: true });
+  return rehearse(api, parent, run, { skipsRows: true });
 }
 
 function effectsOf(...statements: readonly RecordedStatement[]): string {
@@ -200,6 +203,47 @@ test('a rehearsal reports locks that a statement releases before it ends, as VAC
     'DROP INDEX CONCURRENTLY orders_code': '',
     ...expected,
   });
+});
+
+test("a report's alternatives give the same schema, and scan no blocked table", async () => {
+  const blocking = [
+    'CREATE INDEX ON orders (lower(note)) WHERE amount > 5',
+    'CREATE INDEX by_id ON events (id)',
+    'ALTER TABLE orders ADD FOREIGN KEY (user_id) REFERENCES users ON DELETE CASCADE, ADD CHECK (amount < 9999)',
+    'ALTER TABLE events ADD CONSTRAINT "Of User" FOREIGN KEY (id) REFERENCES users',
+    'ALTER TABLE orders ALTER amount SET NOT NULL, ALTER amount SET DEFAULT 1',
+    'ALTER TABLE orders ADD b int UNIQUE REFERENCES users DEFERRABLE INITIALLY DEFERRED',
+    'ALTER TABLE events_2 ADD PRIMARY KEY (id)',
+  ];
+  const running = (statements: readonly string[]) =>
+    rehearsing(async (connect) => {
+      const client = await connect();
+      for (const sql of statements) await client.query(sql);
+    });
+  const original = await running(blocking);
+  const steps = original.statements.flatMap(({ sql, nonblocking_sql: each }) => each ?? assert.fail(sql));
+  const alternative = await running(steps);
+  assert.doesNotMatch(effectsOf(...alternative.statements), /scans|rewrites/);
+  // The indexes of partitions have other names.
+  const objectsOf = ({ schema }: Rehearsal) =>
+    schema!.databases.flatMap(({ objects }) => objects).filter(({ name }) => !/^events_1_.*idx$/.test(name));
+  assert.deepEqual(objectsOf(alternative), objectsOf(original));
+});
+
+test("a rehearsal on a schema-only branch shows production's sizes, and says what it could not judge", async () => {
+  const { branch } = await api.request('POST /projects/:project/branches', {
+    project: main.project_id,
+    body: { branch: { name: 'empty', parent_id: main.id, init_source: 'schema-only' } },
+  });
+  const report = await rehearsing(async (connect) => {
+    await (await connect()).query('ALTER TABLE orders ALTER amount TYPE bigint; UPDATE users SET id = 0 WHERE id = 1');
+  }, branch);
+  const { table_bytes: bytes, production_bytes: real } = report.statements[0]!.locks[0]!;
+  assert.deepEqual([bytes, String(real)], [0, await deployment.psql("SELECT pg_relation_size('orders')")]);
+  assert.match(
+    report.unjudged!.join('\n'),
+    /^public\.orders is empty here, .* in production.*\npublic\.users is empty/,
+  );
 });
 
 test('a lock on an index that the migration created counts once other sessions can see that index', async () => {

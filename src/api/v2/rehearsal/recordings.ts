@@ -6,6 +6,8 @@ import { amount, bytes, count, flag, text } from '../values.ts';
 
 const storageWait = described(amount, 'The part of that time which was spent fetching pages from storage');
 
+const productionBytes = described(bytes, 'The size of the table of that name in production, if it is known');
+
 const tableLock = record(
   {
     table: described(text, 'The table, view or sequence, under the name that it had when the recording started'),
@@ -17,7 +19,10 @@ const tableLock = record(
     count: described(count, 'How often the statement took and released the lock'),
     has_lock_timeout: flag,
   },
-  { index: described(text, 'The index that was locked, if the table itself was not locked in this mode') },
+  {
+    index: described(text, 'The index that was locked, if the table itself was not locked in this mode'),
+    production_bytes: productionBytes,
+  },
 );
 export type TableLock = Static<typeof tableLock>;
 
@@ -41,7 +46,10 @@ const statement = record(
     rewrites: described(list(text), 'The tables whose rows were copied into a new file'),
     scans: described(list(text), 'The other tables that were scanned while the session blocked them'),
   },
-  { error: record({ code: text, message: text }) },
+  {
+    error: record({ code: text, message: text }),
+    nonblocking_sql: described(list(text), 'Statements with the same result and only brief locks. Commit each one.'),
+  },
 );
 export type RecordedStatement = Static<typeof statement>;
 
@@ -58,14 +66,26 @@ export function isQuickQuery(
   return isQuery && each.duration_ms - each.storage_wait_ms < QUICK_QUERY_MS;
 }
 
-const recording = record({
-  statement_count: count,
-  duration_ms: described(amount, 'The total duration of all statements'),
-  storage_wait_ms: storageWait,
-  longest_lock_ms: amount,
-  statements: list(statement),
-  notes: list(text),
-});
+const readTable = record(
+  { database: text, name: text, bytes, is_unlogged: flag },
+  { production_bytes: productionBytes },
+);
+export type ReadTable = Static<typeof readTable>;
+
+const recording = record(
+  {
+    statement_count: count,
+    duration_ms: described(amount, 'The total duration of all statements'),
+    storage_wait_ms: storageWait,
+    longest_lock_ms: amount,
+    statements: list(statement),
+    notes: list(text),
+  },
+  {
+    read_tables: described(list(readTable), 'The existing tables whose rows the statements have read or rewritten'),
+    unjudged: described(list(text), 'What the recording says nothing about, because production has other rows'),
+  },
+);
 export type Recording = Static<typeof recording>;
 
 export const recordingRoutes = {

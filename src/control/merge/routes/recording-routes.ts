@@ -1,8 +1,10 @@
 /** API routes that record the statements and locks of a branch's sessions. The compute keeps the recording. */
 import { StrataError } from '../../../base/errors.ts';
+import { withProductionSizes } from '../../diff/production-sizes.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 
-export function registerRecordings({ serve, control: { branches, endpoints, context } }: ApiScope): void {
+export function registerRecordings({ serve, control }: ApiScope): void {
+  const { branches, endpoints, context } = control;
   const withWriter = <T>(params: { project: string; branch: string }, use: (endpointId: string) => Promise<T>) => {
     const branch = branches.ready(params.project, params.branch);
     if (endpoints.records.writerOf(branch.id) === undefined) {
@@ -16,7 +18,8 @@ export function registerRecordings({ serve, control: { branches, endpoints, cont
     return {};
   });
 
-  serve('DELETE /projects/:project/branches/:branch/recording', ({ params }) =>
-    withWriter(params, (id) => context.computeAdmin.finishRecording(id)),
-  );
+  serve('DELETE /projects/:project/branches/:branch/recording', async ({ params }) => {
+    const recording = await withWriter(params, (id) => context.computeAdmin.finishRecording(id));
+    return withProductionSizes(control, branches.ready(params.project, params.branch), recording);
+  });
 }
