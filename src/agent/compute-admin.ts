@@ -36,6 +36,7 @@ import { readInventory } from './cluster-inventory.ts';
 import type { LocalComputes } from './computes.ts';
 import { readSchema } from './database-schema.ts';
 import { readTables } from './database-tables.ts';
+import { readAppliedCommits } from './history/applied-commits.ts';
 import { findRow } from './history/find-row.ts';
 import { testCondition } from './history/test-condition.ts';
 import { applyGrants } from './imported-grants.ts';
@@ -125,6 +126,10 @@ export class LocalComputeAdmin implements ComputeAdmin {
 
   async testCondition(id: string, database: string, sql: string, signal: AbortSignal): Promise<ConditionResult> {
     return testCondition(this.#computes.requireWriter(id).adminAddress, database, sql, signal);
+  }
+
+  async appliedCommits(endpointId: string, database: string) {
+    return readAppliedCommits(this.#computes.requireWriter(endpointId).adminAddress, database);
   }
 
   async applyGrants(endpointId: string, database: string, grants: readonly ImportedGrant[]): Promise<boolean[]> {

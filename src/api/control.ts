@@ -417,7 +417,7 @@ export interface ComputeSpec {
    * nothing.
    */
   readonly leavesFollow?: FollowMethod;
-  /** Set if the table of logical following stays, because masking reads the identities of columns from it. */
+  /** Set if the table of logical following stays, because masking or the history reads it. */
   readonly keepsFollowState?: true;
   /** The lowest epoch of transaction IDs in which the primary of a logical copy may run. */
   readonly xidEpochMin?: number;

@@ -33,7 +33,8 @@ export const historyTools: Tools = {
         ...branchParams(branch),
         query: { table, since, before, order, limit },
       });
-      return { message: 'The row counts are approximate. describe_commit shows the exact changes.', data };
+      const gaps = data.notes === undefined ? '' : 'The list may be incomplete: read data.notes. ';
+      return { message: `${gaps}The row counts are approximate. describe_commit shows the exact changes.`, data };
     },
   }),
 
@@ -51,8 +52,10 @@ export const historyTools: Tools = {
         ...{ ...branchParams(branch), commit },
         query: { rows, value_length: VALUE_LENGTH_MAX + 1 },
       });
-      const { data, isCut } = shorten(result, VALUE_LENGTH_MAX);
-      return { message: `At most ${rows} rows of each table are shown.`, data: data as object, isCut };
+      const sources = result.source_commits && { source_commits: result.source_commits.slice(0, rows) };
+      const { data, isCut } = shorten({ ...result, ...sources }, VALUE_LENGTH_MAX);
+      const message = `At most ${rows} rows of each table${sources ? `, and ${rows} source_commits,` : ''} are shown.`;
+      return { message, data: data as object, isCut };
     },
   }),
 

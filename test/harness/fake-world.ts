@@ -471,6 +471,8 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
     return { kind: 'no-table' } as const;
   }
 
+  async appliedCommits(): Promise<undefined> {}
+
   async testCondition() {
     return { isTrue: false };
   }

@@ -21,6 +21,7 @@ export const RISKS = {
   accept_new_passwords: { help: 'replace passwords of this branch that applications can be using', argument: 'id' },
   accept_notes: { help: 'cut over although the branch lacks what the notes of its status name' },
   accept_open_rows: { help: 'let developers and project keys read the rows' },
+  accept_other_commits: { help: 'revert although that also undoes or omits other commits of the followed source' },
   accept_replaced: { help: 'confirm that the rules still fit after columns or tables were renamed or replaced' },
   accept_takeover: { help: 'permanently replace the previous platform, although it may still be running' },
   accept_unsaved_key: { help: 'encrypt the backup although no saved copy of the recovery key is confirmed' },

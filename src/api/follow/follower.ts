@@ -99,6 +99,8 @@ export interface FollowProgress {
   readonly appliedLsn?: Lsn;
   /** How long the oldest commit that the branch lacks has been waiting. 0 if the branch has every commit. */
   readonly lagMs?: number;
+  /** The time since the source last responded. `lagMs` does not count the commits of that time. */
+  readonly silentMs?: number;
   /** The tables that have no replica identity, whose updates and deletions therefore arrive by scheduled copies. */
   readonly scheduledTables?: readonly { readonly schema: string; readonly name: string; readonly copiedAtMs: number }[];
   /** Messages for the user about how the branch differs from the source, such as objects that could not be created. */

@@ -24,6 +24,24 @@ export interface SourceEntry {
   readonly isSynchronization?: boolean;
 }
 
+/** The key of the row that has the `AppliedCommits` of the last entry with several commits or a copy. */
+export const APPLIED_COMMITS = 'commits';
+
+/** The source's commits in one commit of the branch. A table is `schema.name`, and a partition counts as its root. */
+export interface AppliedCommits {
+  readonly commits: readonly AppliedCommit[];
+  /** For each table with a key, the columns of that key. */
+  readonly keyColumns: Readonly<Record<string, readonly string[]>>;
+  readonly copiedTables: readonly string[];
+}
+
+export interface AppliedCommit {
+  readonly xid: number;
+  readonly atMs: number;
+  /** Each key is a JSON array. `keys` is null if they are unknown, or too many. */
+  readonly tables: Readonly<Record<string, { rows: number; keys: string[] | null }>>;
+}
+
 interface StoredHistory {
   readonly lastCommit?: { readonly endLsn: number; readonly committedAtMs: number };
   readonly entry?: SourceEntry & { readonly position: number };

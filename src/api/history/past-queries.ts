@@ -1,4 +1,5 @@
 /** The queries that the control plane runs on a past state of a branch (agent/history/). They write nothing. */
+import type { AppliedCommits } from '../follow/state-table.ts';
 import type { KeyedFile } from './commits.ts';
 
 export interface RowLookup {
@@ -58,4 +59,6 @@ export interface PastQueries {
   findRow(endpointId: string, lookup: RowLookup, signal: AbortSignal): Promise<RowResult>;
   /** Evaluates an SQL expression, or a query of one value, with the privileges of the project's owner. */
   testCondition(endpointId: string, database: string, sql: string, signal: AbortSignal): Promise<ConditionResult>;
+  /** Reads the last log of a logically followed database. Needs cluster version 19. */
+  appliedCommits(endpointId: string, database: string): Promise<AppliedCommits | undefined>;
 }

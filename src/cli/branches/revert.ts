@@ -71,7 +71,7 @@ export function revertCommand(context: CliContext): Command {
     .option('--resolve <id=side>', 'resolve one conflict using ours, theirs or a JSON value (repeatable)', collect, [])
     .option(RULE_OPTION[0], 'rule for a column value that a later commit changed too (repeatable)', collect, [])
     .option('--target-lsn <lsn>', 'fail if the branch has changed since this LSN, which --preview prints');
-  return withApplyingOptions(withRisks(command, 'confirm_unreverted')).action(
+  return withApplyingOptions(withRisks(command, 'accept_other_commits', 'confirm_unreverted')).action(
     (id: string | undefined, options: RevertOptions) => revert(context, id, options),
   );
 }

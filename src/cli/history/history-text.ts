@@ -12,7 +12,7 @@ const ITEMS_MAX = 4;
 const VALUE_LENGTH_MAX = 200;
 
 export function commitsText({ commits, pagination, notes = [] }: CommitPage): string {
-  if (commits.length === 0) return ['no commits', ...notes].join('\n');
+  if (commits.length === 0) return ['no commits', ...notes.map(printable)].join('\n');
   const hasDatabases = new Set(commits.map((each) => each.db_name)).size > 1;
   const rows = commits.map((commit) => [
     ...[commit.id, timeText(commit.committed_at), ...(hasDatabases ? [printable(commit.db_name)] : [])],
@@ -20,7 +20,7 @@ export function commitsText({ commits, pagination, notes = [] }: CommitPage): st
     withNotes(printable(describeChanges(commit, ITEMS_MAX)), commit),
   ]);
   const table = formatTable(['COMMIT', 'TIME', ...(hasDatabases ? ['DATABASE'] : []), 'ROWS', 'CHANGES'], rows);
-  return [table, ...notes, ...olderLines(pagination)].join('\n');
+  return [table, ...notes.map(printable), ...olderLines(pagination)].join('\n');
 }
 
 export function commitFields(commit: ListedCommit): string {

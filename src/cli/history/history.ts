@@ -1,5 +1,6 @@
 /** `strata history`: lists commits, shows one, follows a row through its versions, and bisects. */
 import { Command } from 'commander';
+import { describeSourceCommits } from '../../api/v2/history/commit-text.ts';
 import { formatCount } from '../../base/format.ts';
 import { TIME_FORMS } from '../../base/time-parser.ts';
 import { diffText } from '../../library/diff-text.ts';
@@ -109,8 +110,9 @@ function showCommand(context: CliContext): Command {
         ...{ ...params, commit: id },
         query: { table: options.table, rows: options.rows },
       });
-      const { commit, schema, rows } = result;
-      const sections = [commitFields(commit), ...(schema === undefined ? [] : [objectsText(schema)]), diffText(rows)];
+      const { commit, schema, rows, source_commits: sources = [] } = result;
+      const head = [commitFields(commit), ...describeSourceCommits(sources, Math.max(options.rows, 1))].join('\n');
+      const sections = [head, ...(schema === undefined ? [] : [objectsText(schema)]), diffText(rows)];
       show(context, options, result, () => sections.join('\n\n').split('\n').map(printable).join('\n'));
     });
 }

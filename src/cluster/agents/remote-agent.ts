@@ -144,6 +144,7 @@ function remoteAdmin({ link, table }: RemoteAgentOptions): ComputeAdmin {
     tables: async (id, database) => at(id).tables(id, database),
     findRow: async (id, ...request) => at(id).findRow(id, ...request),
     testCondition: async (id, ...request) => at(id).testCondition(id, ...request),
+    appliedCommits: async (id, database) => at(id).appliedCommits(id, database),
     applyGrants: async (id, ...request) => at(id).applyGrants(id, ...request),
     summarizeTables: async (id, ...request) => at(id).summarizeTables(id, ...request),
     moveSequences: async (id, steps) => at(id).moveSequences(id, steps),

@@ -22,7 +22,7 @@ export async function createFollowState(client: Client): Promise<void> {
     ALTER EXTENSION plpgsql ADD SCHEMA ${SCHEMA}; ALTER EXTENSION plpgsql ADD TABLE ${FOLLOW_STATE}`);
 }
 
-/** Removes the traces of following from every database that has the table. Masking keeps the table itself. */
+/** Removes the traces of following from every database that has the table. Some readers keep the table itself. */
 export async function dropFollowState(client: Client, connect: Connect, keepsTable = false): Promise<void> {
   const { rows } = await client.query<{ name: string }>(
     `SELECT datname AS name FROM pg_database WHERE oid >= ${FIRST_NORMAL_OID} AND datallowconn AND datconnlimit <> -2`,

@@ -3,7 +3,7 @@ import { useQuery } from '@tanstack/preact-query';
 import { Link } from 'wouter-preact';
 import type { Branch } from '../../api/v2/branches.ts';
 import { allows, branchParams, countRows } from '../../api/v2/client-helpers.ts';
-import { describeChanges, describeOrigin } from '../../api/v2/history/commit-text.ts';
+import { describeChanges, describeOrigin, describeSourceCommits } from '../../api/v2/history/commit-text.ts';
 import type { CommitDifference, HistoryCommit } from '../../api/v2/history/commits.ts';
 import { useAccess } from '../access.ts';
 import { api } from '../api.ts';
@@ -57,12 +57,13 @@ export function CommitDetails({ branch, id }: { readonly branch: Branch; readonl
   );
 }
 
-function Difference({ commit, rows: { databases } }: CommitDifference) {
+function Difference({ commit, rows: { databases }, source_commits: sources = [] }: CommitDifference) {
   const facts = [formatMoment(Date.parse(commit.committed_at)), commit.db_name, describeOrigin(commit)];
   const tables = databases.flatMap(({ name: database, tables }) =>
     tables.map((table) => ({ ...table, db_name: database, cells_by_rule: 0 })),
   );
   const notes = [
+    ...describeSourceCommits(sources, SHOWN_ROWS),
     ...databases.flatMap(({ notes }) => notes),
     ...tables.flatMap(({ name, notes }) => notes.map((note) => `${name}: ${note}`)),
   ];
@@ -96,7 +97,8 @@ function Revert({ branch, commit }: { readonly branch: Branch; readonly commit: 
         {isFollowed
           ? 'This command prints a repair script for you to run on the source.'
           : 'This command previews a revert, which keeps all later changes. Run it without --preview to apply it.'}
-        {commit.source?.is_mixed === true && ' Select the rows with --table, and with --key or --where.'}
+        {commit.source?.is_mixed === true &&
+          ' Select the rows with --table, and with --key or --where. It names the commits that it undoes.'}
       </p>
       <Command words={['revert', commit.id, '--branch', branch.name, isFollowed ? '--script' : '--preview']} />
     </section>

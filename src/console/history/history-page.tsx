@@ -188,14 +188,14 @@ function Commits({
           ...(order === 'largest' ? ['--largest'] : []),
         ]}
       />
-      {commits === undefined && error === null && <Loading />}
-      {commits?.length === 0 && <Empty>No commits in this period.</Empty>}
-      {commits !== undefined && commits.length > 0 && <CommitTable {...{ branch, commits }} />}
-      {data?.pages.at(-1)!.notes?.map((note) => (
-        <p key={note} class="quiet sentence">
+      {[...new Set(data?.pages.flatMap((page) => page.notes ?? []))].map((note) => (
+        <p key={note} class="sentence" role="note">
           {note}.
         </p>
       ))}
+      {commits === undefined && error === null && <Loading />}
+      {commits?.length === 0 && <Empty>No commits in this period.</Empty>}
+      {commits !== undefined && commits.length > 0 && <CommitTable {...{ branch, commits }} />}
       {hasNextPage && (
         <button type="button" disabled={isFetching} onClick={() => void fetchNextPage()}>
           Show older commits

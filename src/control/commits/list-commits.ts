@@ -20,6 +20,7 @@ import { type FoundCommit, listedAnswer, newestFirst } from './commit-answers.ts
 import { formatCommitId } from './commit-ids.ts';
 import { type HistorySource, rangeOf, replacementNotes, timeOf } from './history-parts.ts';
 import { boundedHistory, resolveCommit, stateAt } from './resolve-commits.ts';
+import { readApplied, sourceCommitAnswer } from './source-commits.ts';
 
 const DEFAULT_LIMIT = 50;
 const INTERVAL_COUNT = 60;
@@ -109,8 +110,10 @@ export async function showCommit(
     ...{ table: query.table, signal, valueLength: Number(query.value_length ?? Infinity) },
     shownRows: Math.min(Number(query.rows ?? 0), SHOWN_ROWS_MAX),
   });
+  const applied = await readApplied(parts, found.keeper, found.commit);
+  const known = { commit, ...(applied && { source_commits: applied.commits.map(sourceCommitAnswer) }) };
   // Reading two whole schemas is slow, so skip it for a commit that is known to have changed only rows.
-  if (commit.tables.length > 0 && commit.schema_changes.length === 0 && found.isComplete) return { commit, rows };
+  if (commit.tables.length > 0 && commit.schema_changes.length === 0 && found.isComplete) return { ...known, rows };
   const schema = await compareObjects(parts, branch.project_id, points, undefined);
   // A diff does not see a dropped database, because it has become invalid before the commit.
   const dropped = commit.schema_changes
@@ -118,7 +121,7 @@ export async function showCommit(
     .filter(({ name }) => !schema.databases.some((each) => each.name === name))
     .map(({ name }) => ({ name, notes: ['the database was dropped'] }));
   return {
-    commit,
+    ...known,
     rows: {
       ...rows,
       databases: [...rows.databases, ...dropped.map((each) => ({ ...each, tables: [], sequences: [] }))],

@@ -32,6 +32,14 @@ export interface CommitRange {
    * it is a refresh of a masked branch. For a time range: true if such an entry may cross one of its ends.
    */
   readonly isMixed: boolean;
+  /** Those entries, if they are a followed source's. */
+  readonly mixed?: readonly MixedEntry[];
+}
+
+export interface MixedEntry {
+  readonly commit: Commit;
+  /** For a time range: the end that the entry may cross. An entry at `until` lies after `afterLsn`. */
+  readonly crosses?: { readonly end: 'since' | 'until'; readonly timeUs: number };
 }
 
 export interface TimeBounds {
@@ -48,7 +56,8 @@ export async function resolveCommit(
   id: string,
 ): Promise<CommitRange & { readonly commit: Commit }> {
   const { part, commit } = await locate(source, await wholeHistory(source, branch), id);
-  return { keeper: part.keeper, ...statesAround(source.context.metadata, commit), commit };
+  const mixed = commit.source !== undefined && isMixed(commit.source) ? [{ commit }] : [];
+  return { keeper: part.keeper, ...statesAround(source.context.metadata, commit), mixed, commit };
 }
 
 /**
@@ -71,14 +80,16 @@ export async function resolveTimeRange(
   const part = keeper.id === branch.id ? current : await currentHistory(source, keeper);
   const first = await divideAt(source, part, sinceUs! - 1);
   const last = untilUs === undefined ? { lsn: part.toLsn, next: undefined } : await divideAt(source, part, untilUs);
-  const crosses = (next: Commit | undefined, timeUs: number): boolean =>
-    next?.source !== undefined && (!isStreamed(next.source) || next.source.firstAtMs! * 1000 <= timeUs);
-  const isMixed = crosses(first.next, sinceUs! - 1) || (untilUs !== undefined && crosses(last.next, untilUs));
+  const crossing = (next: Commit | undefined, end: 'since' | 'until', timeUs: number): MixedEntry[] =>
+    next?.source !== undefined && (!isStreamed(next.source) || next.source.firstAtMs! * 1000 <= timeUs)
+      ? [{ commit: next, crosses: { end, timeUs } }]
+      : [];
+  const mixed = [...crossing(first.next, 'since', sinceUs! - 1), ...crossing(last.next, 'until', untilUs!)];
   const afterLsn = Math.max(first.lsn, last.lsn);
   // A restore to a later point has kept these commits.
   const isKept =
     part === current || (first.lsn >= current.fromLsn && afterLsn <= (await commonLsn(source, part, current)));
-  return { keeper: isKept ? branch : keeper, beforeLsn: first.lsn, afterLsn, isMixed };
+  return { keeper: isKept ? branch : keeper, beforeLsn: first.lsn, afterLsn, isMixed: mixed.length > 0, mixed };
 }
 
 /** Returns the parts of the history that lie within the bounds. A part can be empty. */

@@ -142,7 +142,7 @@ export class ComputeSpecs {
       ...(ownSlots !== null && { ownSlots: JSON.parse(ownSlots) as SubscriptionSlot[] }),
       ...(recovered && { recoveredLsn: Number(recovered) }),
       ...(leavesFollow && { leavesFollow }),
-      ...(leavesFollow && isMaskSource && { keepsFollowState: true }),
+      ...(leavesFollow && (isMaskSource || branch.holder === 'source_commits') && { keepsFollowState: true }),
       ...(xidEpochMin && { xidEpochMin }),
       ...(branch.ids_apart > branch.ids_ahead ? { sequenceSteps: branch.ids_apart - branch.ids_ahead } : {}),
       ...(isPastCopy(metadata, branch) ? { hasNoClients: true } : {}),

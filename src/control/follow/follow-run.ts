@@ -45,6 +45,8 @@ export interface FollowParts extends BranchParts {
 
 export class FollowRun {
   progress: FollowProgress | undefined;
+  /** When the source last responded, according to the last progress. It also stands still if the engine hangs. */
+  heardAtMs: number | undefined;
   /** Present from a failure until the engine makes progress again. */
   failure: { readonly message: string; readonly sinceMs: number } | undefined;
   /** The notes of the last verification, for the physical engine, whose progress lacks them. */
@@ -247,6 +249,7 @@ export class FollowRun {
   #noteProgress(progress: FollowProgress): void {
     const before = this.progress;
     this.progress = progress;
+    this.heardAtMs = Date.now() - (progress.silentMs ?? 0);
     // Reset the retry delay only if the engine has caught up or advanced. An engine that keeps failing at the same
     // change also reports progress at each start.
     const isCurrent = progress.lagMs === 0 || (progress.appliedLsn ?? 0) > (before?.appliedLsn ?? Infinity);

@@ -86,8 +86,9 @@ export class PastBranches {
     // removed from a child branch for a change to merge.
     const hasNoSecrets =
       (!isWritten || point.hidesSecrets === true) && hasSeparateBranches(context.metadata, projectId);
+    const keepsFollowState = point.purpose === 'mask' || point.purpose === 'source_commits';
     // A branch that was written is never reused for reads, because a rollback does not undo sequence increments.
-    const variant = [isBeforeMerge, isWritten, hasNoSecrets, point.purpose === 'mask'].join();
+    const variant = [isBeforeMerge, isWritten, hasNoSecrets, keepsFollowState && point.purpose].join();
     using scope = branches.temporary.scope(point.purpose ?? 'read');
     const cached = await this.#take(scope, projectId, point, variant);
     const branch = cached ?? (await this.#create(scope, projectId, point));

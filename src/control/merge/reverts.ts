@@ -13,10 +13,19 @@ import { currentConsent, requireAccepted } from '../core/consent.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { countConflicts, mergeBranch } from './branch-merge.ts';
 import type { BranchMerge, MergeParts, MergeTerms } from './merge-parts.ts';
+import { otherCommitsOf } from './mixed-reverts.ts';
+
+/** The most rows of a table that are traced to the commits of a followed source. */
+const TRACED_ROWS = 1000;
+
+export interface Revert extends BranchMerge {
+  /** Says which commits of a followed source the revert undoes, if they are not exactly the requested ones. */
+  readonly otherCommits: readonly string[];
+}
 
 export type RevertTerms = RevertOptions & Pick<MergeTerms, 'resolver' | 'mergedBy' | 'writeScript'>;
 
-export async function revertCommits(parts: MergeParts, branch: BranchRow, terms: RevertTerms): Promise<BranchMerge> {
+export async function revertCommits(parts: MergeParts, branch: BranchRow, terms: RevertTerms): Promise<Revert> {
   const { commit_id: _id, since: _since, until: _until, tables, resolve, ...options } = terms;
   requireAllowed(parts.context.metadata, branch, options.preview === true ? 'preview_revert' : 'revert');
   const reverted = await findCommits(parts, branch, terms);
@@ -30,11 +39,11 @@ export async function revertCommits(parts: MergeParts, branch: BranchRow, terms:
   }
   const hasSelection = tables?.every(({ keys, where }) => (keys ?? where) !== undefined) ?? false;
   if (reverted.isMixed && !hasSelection) {
-    throw new StrataError(
-      'bad-request',
+    const problem =
       `cannot revert all of ${subject}, which can include other commits of the source, or a new copy of a table: ` +
-        'select the rows with --table and either --key or --where (tables)',
-    );
+      'select the rows with --table and either --key or --where (tables)';
+    const others = (await otherCommitsOf(parts, reverted)).map((each) => `without a selection, ${each}`);
+    throw new StrataError('bad-request', [problem, ...others].join('; '));
   }
   // The condition `true` selects the whole table, which needs no key and has no limit on rows.
   const pick = tables?.map((each) => (each.where?.trim().toLowerCase() === 'true' ? { table: each.table } : each));
@@ -45,13 +54,24 @@ export async function revertCommits(parts: MergeParts, branch: BranchRow, terms:
   const revertName = terms.commit_id === undefined ? `since ${reverted.beforeLsn}` : `commit ${reverted.afterLsn}`;
   const undone = { ...reverted, revertName };
   const asked = { ...options, undo: true, reverted: undone, pick, settle: resolve };
+  let otherCommits: string[] = [];
+  if (reverted.mixed?.length) {
+    const trial = { ...asked, preview: true, rows: TRACED_ROWS, writeScript: undefined };
+    const tried = await mergeBranch(parts, { source: branch, branch }, trial);
+    const written = tried.databases.flatMap((each) => each.tables);
+    if (countConflicts(tried) === 0) otherCommits = await otherCommitsOf(parts, reverted, written);
+    if (options.preview !== true || options.writeScript !== undefined) {
+      const next = 'check the rows with --preview, and select fewer with --key or --where';
+      requireAccepted(otherCommits.map((each) => ({ name: 'accept_other_commits', message: `${each}; ${next}` })));
+    }
+  }
   const merge = await mergeBranch(parts, { source: branch, branch }, asked);
   if (countConflicts(merge) === 0 && (options.preview !== true || options.writeScript !== undefined)) {
     // A later revert of the same commits must not reuse these resolutions.
     const used = merge.databases.flatMap(({ settledIds = [] }) => settledIds.map((id) => [id, null] as const));
     resolveConflicts(metadata, { source: branch, branch }, options.resolver ?? '', Object.fromEntries(used));
   }
-  return merge;
+  return { ...merge, otherCommits };
 }
 
 /** Returns a `writeScript` that first rejects a script that could repeat an earlier one, and records this one. */

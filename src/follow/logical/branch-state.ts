@@ -5,6 +5,7 @@
  *   position     separated by spaces: the ID of the run that may write, the source's LSN as a decimal number (0 without
  *                a slot), `History` as JSON, and optionally `ahead` as JSON. The field `entry` of the history says what
  *                the commit has applied (`SourceEntry`), for "strata history"
+ *   commits      `AppliedCommits`, as JSON
  *   summary      `Summary`, as JSON
  *   database     the notes on the database's locale and comment, as JSON
  *   object KEY   a `SchemaObject` of the target, as JSON
@@ -15,12 +16,13 @@
 import { randomUUID } from 'node:crypto';
 import { isDeepStrictEqual } from 'node:util';
 import { StrataError } from '../../base/errors.ts';
-import type { Sequence } from '../../pg-tools/schema/catalog.ts';
-import type { SchemaObject } from '../../pg-tools/schema/objects.ts';
-import { FOLLOW_STATE, type SourceEntry } from '../../api/follow/state-table.ts';
+import type { Sequence, Table } from '../../pg-tools/schema/catalog.ts';
+import { relationKey, type SchemaObject } from '../../pg-tools/schema/objects.ts';
+import { APPLIED_COMMITS, FOLLOW_STATE, type SourceEntry } from '../../api/follow/state-table.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
+import { CommitLog } from './commit-log.ts';
 import type { StoredPrivileges } from './privileges/stored-privileges.ts';
-import { type History, HistoryDiverged, type Mark } from './source/history.ts';
+import { type Commit, type History, HistoryDiverged, type Mark } from './source/history.ts';
 import type { Activity } from './source/probe.ts';
 import type { Moment } from './source/visibility.ts';
 import type { Cursor } from './stream/backlog.ts';
@@ -98,6 +100,7 @@ export class BranchState {
   readonly #unsaved = new Map<string, string | null>();
   /** What the open transaction has applied. */
   #entry: SourceEntry & typeof NOTHING_APPLIED = NOTHING_APPLIED;
+  #log = new CommitLog();
 
   constructor(session: TargetSession) {
     this.#session = session;
@@ -163,8 +166,10 @@ export class BranchState {
 
   set(object: SchemaObject): void {
     const value = JSON.stringify(object);
-    if (object.table && object.copy && object.copy.visibility !== this.#objects.get(object.key)?.copy?.visibility)
+    if (object.table && object.copy && object.copy.visibility !== this.#objects.get(object.key)?.copy?.visibility) {
       this.#entry = { ...this.#entry, copyCount: this.#entry.copyCount + 1 };
+      this.#log.addCopy(this.#rootName(object.table));
+    }
     if (value !== JSON.stringify(this.#objects.get(object.key))) this.#unsaved.set(OBJECT + object.key, value);
     this.#objects.set(object.key, object);
   }
@@ -180,8 +185,14 @@ export class BranchState {
     if (change.fingerprint !== undefined) this.#entry = { ...this.#entry, isSynchronization: true };
   }
 
+  /** Notes a row that the source's next transaction has changed. See `CommitLog.addRow`. */
+  countRow(table: Table, columns: readonly string[] | undefined, keys: readonly (string | undefined)[]): void {
+    this.#log.addRow(this.#rootName(table), columns, keys);
+  }
+
   /** Counts a transaction of the source whose changes the open transaction has written. */
-  countCommit(lastAtMs: number): void {
+  countCommit({ xid, committedAtMs: lastAtMs }: Commit): void {
+    this.#log.endCommit(xid, lastAtMs);
     const { commitCount, firstAtMs = lastAtMs } = this.#entry;
     this.#entry = { ...this.#entry, commitCount: commitCount + 1, firstAtMs, lastAtMs };
   }
@@ -194,6 +205,9 @@ export class BranchState {
   /** Commits the open transaction together with the state. Resolves when it is durable. */
   async commit(position = this.position): Promise<void> {
     const { client } = this.#session;
+    const { commitCount, copyCount, isSynchronization = false } = this.#entry;
+    const log = commitCount > 1 || (commitCount === 1 && (copyCount > 0 || isSynchronization)) ? this.#log : undefined;
+    if (log !== undefined) this.#unsaved.set(APPLIED_COMMITS, log.text ?? null);
     if (this.#unsaved.size > 0) {
       await client.query(`DELETE FROM ${FOLLOW_STATE} WHERE key = ANY ($1)`, [[...this.#unsaved.keys()]]);
       await client.query(
@@ -212,8 +226,13 @@ export class BranchState {
     if (rowCount !== 1) throw takenOver();
     await client.query('COMMIT');
     this.#unsaved.clear();
-    this.#entry = NOTHING_APPLIED;
+    [this.#entry, this.#log] = [NOTHING_APPLIED, new CommitLog()];
     this.position = position;
+  }
+
+  #rootName(table: Table): string {
+    const { schema, ownName } = (table.root === null ? undefined : this.get(relationKey(table.root))?.table) ?? table;
+    return `${schema}.${ownName}`;
   }
 
   async #upgrade(): Promise<void> {
@@ -238,13 +257,13 @@ export class BranchState {
     );
     await this.#session.run(['COMMIT']);
     this.#unsaved.clear();
-    this.#entry = NOTHING_APPLIED;
+    [this.#entry, this.#log] = [NOTHING_APPLIED, new CommitLog()];
     if (isWhole) this.#objects.clear();
     for (const { key, value } of rows) {
       if (key === 'position') this.#readPosition(value);
       else if (key === 'summary') this.summary = JSON.parse(value) as Summary;
       else if (key === DATABASE_NOTES) this.databaseNotes = readDatabaseNotes(value);
-      else this.#objects.set(key.slice(OBJECT.length), JSON.parse(value) as SchemaObject);
+      else if (key.startsWith(OBJECT)) this.#objects.set(key.slice(OBJECT.length), JSON.parse(value) as SchemaObject);
     }
     if (this.summary.version >= OLDEST_VERSION && this.summary.version <= FORMAT_VERSION) return;
     throw new StrataError('conflict', `the branch's follow state has version ${this.summary.version}: upgrade Strata`);

@@ -59,6 +59,8 @@ export interface EngineOptions {
 }
 
 const BATCH_INTERVAL_MS = 100;
+/** After this time, the remaining small transactions of a batch share one commit. */
+const SEPARATE_MS_MAX = 1_000;
 const IDLE_WAIT_MS = 200;
 const IDLE_CHECK_MS = 1_000;
 const [SCHEDULE_MS_MIN, SCHEDULE_MS_MAX] = [2_000, 60_000];
@@ -345,7 +347,7 @@ export class LogicalEngine implements Following {
     } else if (state.position < until) {
       await backlog.cursor().next();
     }
-    const [{ endLsn: end, xids, cutLsns }, startedAtMs] = [await backlog.nextBatch(), Date.now()];
+    const [{ endLsn: end, xids, cutLsns, optionalCutLsns }, startedAtMs] = [await backlog.nextBatch(), Date.now()];
     const other = await checkBatch(this.parts, end, xids);
     if (other === 'data') await this.#pauseBeforeReading();
     if (other !== undefined) return this.#request({});
@@ -355,7 +357,9 @@ export class LogicalEngine implements Following {
     this.#checkMs = Math.min(Date.now() - startedAtMs, 1.2 * this.#checkMs + 1);
     this.#checkedAtMs = startedAtMs;
     if (end <= state.position && values.size === 0) return;
-    for (const [i, lsn] of [...cutLsns, end].entries()) {
+    const [required, lateAtMs] = [new Set([...cutLsns, end]), Date.now() + SEPARATE_MS_MAX];
+    for (const [i, lsn] of [...new Set([...required, ...optionalCutLsns])].sort((a, b) => a - b).entries()) {
+      if (i > 0 && !required.has(lsn) && Date.now() > lateAtMs) continue;
       await target.begin();
       const mark = await applier.apply(lsn);
       if (i === 0) await sequences.write(values);
@@ -493,7 +497,7 @@ export class LogicalEngine implements Following {
     return {
       phase,
       ...(phase === 'following'
-        ? { appliedLsn: state.position, ...(isLagKnown && { lagMs }) }
+        ? { appliedLsn: state.position, ...(isLagKnown && { lagMs }), silentMs: Date.now() - backlog.heardAtMs }
         : copy && { copy: { ...copy } }),
       scheduledTables: keyless.map(({ schema, name, copy: rows }) => ({
         ...{ schema, name },

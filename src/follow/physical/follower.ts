@@ -253,6 +253,7 @@ class Run {
       phase: 'following',
       appliedLsn: proposer.commitLsn,
       lagMs: relay.lagMs(status?.lastRecordLsn ?? 0),
+      silentMs: Date.now() - relay.heardAtMs,
     };
   }
 

@@ -56,6 +56,8 @@ const SAMPLE_MS = 50;
 const SAMPLES_MAX = 10_000;
 
 export class WalRelay {
+  /** When the source last sent a message. */
+  heardAtMs = Date.now();
   readonly #options: RelayOptions;
   #lastRecordLsn: Lsn;
   /** Commits that may not be ingested yet, oldest first. `atMs` is the commit time on the clock of `performance`. */
@@ -122,6 +124,7 @@ export class WalRelay {
     const timer = this.#startStatusUpdates();
     try {
       for await (const message of streamWal(session, fromLsn, timelineAt(source, fromLsn).tli, slot)) {
+        this.heardAtMs = Date.now();
         if (message.kind === 'keepalive') {
           if (message.wantsReply) unanswered = (await this.#confirm()) === receivedLsn ? 0 : unanswered + 1;
           if (unanswered >= UNANSWERED_MAX) throw new StrataError('unavailable', 'the source is shutting down');

@@ -4,7 +4,7 @@ import { after, before, test } from 'node:test';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { historyOf, summaryOf } from '../branches/history-api.ts';
-import { FollowedProject, request } from './followed-platform.ts';
+import { failure, FollowedProject, request } from './followed-platform.ts';
 
 const SCHEMA = `CREATE TABLE orders (id int PRIMARY KEY, price int) WITH (autovacuum_enabled = off);
   INSERT INTO orders SELECT i, i FROM generate_series(1, 500) i;
@@ -29,14 +29,20 @@ test("the logical method shows the source's times, keeps a large transaction apa
   const insert = (id: number): string => `INSERT INTO orders VALUES (${id}, 1)`;
   // Stop the worker, so that these commits arrive together, and well after their time.
   const worker = platform.descendants().find(({ command }) => /follow-worker\.[jt]s$/.test(command))!;
-  process.kill(worker.pid, 'SIGSTOP');
-  try {
-    const before = [insert(501), insert(502), 'UPDATE orders SET price = 0 WHERE id <= 500'];
-    for (const sql of [...before, insert(503), insert(504), 'SELECT pg_sleep(0.5)']) await source.sql(sql);
-  } finally {
-    process.kill(worker.pid, 'SIGCONT');
-  }
-  await caughtUp();
+  const inOneBatch = async (statements: readonly string[], meanwhile?: () => Promise<void>) => {
+    process.kill(worker.pid, 'SIGSTOP');
+    try {
+      for (const sql of statements) await source.sql(sql);
+      await meanwhile?.();
+    } finally {
+      process.kill(worker.pid, 'SIGCONT');
+    }
+    await caughtUp();
+  };
+  const early = [insert(501), insert(502), 'UPDATE orders SET price = 0 WHERE id <= 500'];
+  await inOneBatch([...early, insert(503), insert(504), 'SELECT pg_sleep(3)'], async () => {
+    assert.match(String((await history.page()).notes), /so the source's commits since .* may be missing/);
+  });
   const timeOf = (id: number) =>
     source.sql(`SELECT to_char(pg_xact_commit_timestamp(xmin) AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"')
       FROM orders WHERE id = ${id}`);
@@ -51,12 +57,29 @@ test("the logical method shows the source's times, keeps a large transaction apa
     others.reduce((sum, { rows }) => sum + rows, 0),
     4,
   );
+  assert(others.length > 2, 'the small transactions of a small batch have their own entries');
   for (const { rows, source } of others) assert.deepEqual([source!.commit_count, source!.is_mixed], [rows, rows > 1]);
   const { versions } = await history.row('orders', '7');
   assert.deepEqual(
     versions.map(({ commit }) => commit?.committed_at),
     [time, undefined],
   );
+
+  // These are too many for entries of their own. Each changes a row of its own, and the row 1.
+  await inOneBatch([
+    `DO $$ BEGIN FOR i IN 101 .. 300 LOOP UPDATE orders SET price = i WHERE id IN (1, i); COMMIT; END LOOP; END $$`,
+  ]);
+  const batches = await history.list({ limit: 200 });
+  const batch = batches.reduce((a, b) => (b.source!.commit_count! > a.source!.commit_count! ? b : a));
+  const { source_commits: sources = [], rows } = await history.show(batch.id);
+  assert.equal(sources.length, batch.source!.commit_count);
+  const revert = (...args: string[]) =>
+    platform.cli(['revert', batch.id, '--project', 'logical', '--script', '--table', 'orders', '--theirs', ...args]);
+  const [key] = /\b[12]\d\d\b/.exec(JSON.stringify(rows.databases.flatMap(({ tables }) => tables)[0]!.rows.at(-2)))!;
+  assert.doesNotMatch((await revert('--key', key)).stdout, /commits of the source/);
+  const named = new RegExp(`what ${sources.length} commits of the source did .* transaction ${sources[0]!.xid} at`);
+  assert.match(await failure(revert('--key', '1')), new RegExp(`${named.source}.*--accept-other-commits`, 's'));
+  assert.match((await revert('--key', '1', '--accept-other-commits')).stdout, named);
 
   await source.sql(`UPDATE log SET line = 'c' WHERE line = 'a'`);
   await caughtUp();

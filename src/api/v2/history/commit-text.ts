@@ -1,6 +1,6 @@
 /** Describes commits for the CLI and the console. This file builds no schemas, so both can load it. */
 import { formatCount } from '../../../base/format.ts';
-import type { HistoryCommit, ListedCommit } from './commits.ts';
+import type { HistoryCommit, ListedCommit, SourceCommit } from './commits.ts';
 
 const MERGES = { merge: 'merge', cherry_pick: 'cherry-pick', undo: 'undo of a merge', revert: 'revert' } as const;
 
@@ -20,6 +20,15 @@ export function describeChanges(
   ];
   const moreCount = omitted + all.splice(countMax).length;
   return [...all, ...(moreCount === 0 ? [] : [`and ${moreCount} more`])].join(', ');
+}
+
+/** Returns one line for each of the first `countMax` commits of a followed source. */
+export function describeSourceCommits(commits: readonly SourceCommit[], countMax: number): string[] {
+  const lines = commits.slice(0, countMax).map(({ xid, committed_at: time, tables }) => {
+    const counts = tables.map(({ name, rows }) => `${formatCount(rows, 'row')} of ${name}`);
+    return `transaction ${xid} at ${time} (${counts.join(', ')})`;
+  });
+  return commits.length > countMax ? [...lines, `and ${commits.length - countMax} more`] : lines;
 }
 
 /** Says what is known about how a commit came about. The result is empty for an ordinary commit. */

@@ -44,23 +44,31 @@ export type ListedCommit = Static<typeof listedCommit>;
 
 const nextPage = record({ before: described(text, 'The value of the parameter before for the next page') });
 
-const commitList = record(
-  { commits: list(listedCommit) },
-  { pagination: nextPage, notes: described(list(text), 'Present if the list may be incomplete, with the reason') },
-);
+const gaps = described(list(text), 'Present if the result may be incomplete, with the reasons');
+
+const commitList = record({ commits: list(listedCommit) }, { pagination: nextPage, notes: gaps });
 export type CommitPage = Static<typeof commitList>;
 
-const writeCounts = record({
-  intervals: described(
-    list(record({ since: time, until: time, commits: count, rows: count })),
-    'Intervals of equal length, oldest first. Each includes both of its ends. The rows are approximate.',
-  ),
-});
+const writeCounts = record(
+  {
+    intervals: described(
+      list(record({ since: time, until: time, commits: count, rows: count })),
+      'Intervals of equal length, oldest first. Each includes both of its ends. The rows are approximate.',
+    ),
+  },
+  { notes: gaps },
+);
 export type WriteCounts = Static<typeof writeCounts>;
+
+const sourceCommit = record({ xid: count, committed_at: time, tables: list(record({ name: text, rows: count })) });
+export type SourceCommit = Static<typeof sourceCommit>;
 
 const commitDifference = record(
   { commit: listedCommit, rows: typed<RowDifference>(described(anyObject, 'As compare_rows returns them')) },
-  { schema: typed<SchemaDifference>(described(anyObject, 'The changed objects, as compare_objects returns them')) },
+  {
+    schema: typed<SchemaDifference>(described(anyObject, 'The changed objects, as compare_objects returns them')),
+    source_commits: described(list(sourceCommit), 'For an entry with several commits of a followed source, if known'),
+  },
 );
 export type CommitDifference = Static<typeof commitDifference>;
 

@@ -5,6 +5,7 @@ import { StrataError } from '../../../base/errors.ts';
 import { formatCount } from '../../../base/format.ts';
 import { formatCommitId } from '../../commits/commit-ids.ts';
 import type { Control } from '../../control.ts';
+import { withHistoryGaps } from '../../follow/history-gaps.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
 import { sendError, streamedText } from '../../routes/answers.ts';
 import type { ApiScope } from '../../routes/serve.ts';
@@ -83,7 +84,12 @@ export function registerReverts({ serve, control }: ApiScope): void {
   });
 }
 
-async function revert(control: Control, branch: BranchRow, terms: RevertTerms): Promise<RevertAnswer> {
+/** The gaps of the history also matter after `until`, because a later commit can conflict with the revert. */
+function revert(control: Control, branch: BranchRow, terms: RevertTerms): Promise<RevertAnswer> {
+  return withHistoryGaps(control, branch, undefined, () => revertAnswer(control, branch, terms));
+}
+
+async function revertAnswer(control: Control, branch: BranchRow, terms: RevertTerms): Promise<RevertAnswer> {
   const merge = await revertCommits(control, branch, terms);
   const answer = mergeAnswer(control, merge, { settle: terms.resolve });
   return {
@@ -91,6 +97,7 @@ async function revert(control: Control, branch: BranchRow, terms: RevertTerms): 
     conflicts: answer.conflicts.map((each) => (each.message ? { ...each, message: reworded(each.message) } : each)),
     notes: [
       ...(answer.conflict_count > 0 ? [SIDES] : []),
+      ...merge.otherCommits,
       ...(terms.tables ? [ONLY_ROWS] : []),
       ...answer.notes.map(reworded),
     ],

@@ -22,6 +22,7 @@ export const ORDINARY = { kind: 'branch', holder: null } as const;
 /** What a temporary branch can be for, with the words that its label uses. */
 export const PURPOSES = {
   read: 'point-in-time read, diff or merge',
+  source_commits: "history of a followed source's commits",
   mask: 'masking',
   upgrade: 'major upgrade',
   fast_forward: 'fast-forward or its undo',

@@ -93,7 +93,7 @@ export class Applier {
       const message = cursor.peek() ?? (await cursor.next());
       if (message.kind === 'position') {
         mark = message;
-        if (this.#hasWritten) this.#state.countCommit(message.lastCommit!.committedAtMs);
+        if (this.#hasWritten) this.#state.countCommit(message.lastCommit!);
         this.#hasWritten = false;
       } else if (message.kind === 'change') {
         if (transaction !== undefined) await this.#applyChange(message.bytes, transaction);
@@ -176,12 +176,16 @@ export class Applier {
     changeCounts.set(after.oid, change.kind === 'truncate' ? Infinity : (changeCounts.get(after.oid) ?? 0) + 1);
     if (change.kind === 'truncate') {
       changed?.add(after.oid, undefined);
+      if (this.#hasWritten) this.#state.countRow(after, undefined, []);
       await this.#send();
       await this.#written.empty(after.name);
       return undefined;
     }
     const writer = this.#writers.get(table) ?? (await this.#open(table));
-    const execution = writer.write(change, changed && ((key) => changed.add(after.oid, keyText(key))));
+    const keys: (string | undefined)[] = [];
+    const execution = writer.write(change, (key) => keys.push(keyText(key)));
+    for (const key of keys) changed?.add(after.oid, key);
+    if (this.#hasWritten) this.#state.countRow(after, writer.keyColumns, keys);
     if (typeof execution !== 'object') return execution;
     for (let each: RowStatement | undefined = execution; each !== undefined; each = each.next) {
       this.#unsent.push(Object.assign(each, { table: after }));

@@ -31,6 +31,8 @@ export interface Batch {
   readonly xids: readonly number[];
   /** The positions before and after its large transactions, which get commits of their own in the branch. */
   readonly cutLsns: readonly Lsn[];
+  /** If it has few transactions, the positions between all of them. */
+  readonly optionalCutLsns: readonly Lsn[];
 }
 
 interface Transaction {
@@ -62,6 +64,7 @@ const CHECK_INTERVAL_MS = 500;
 const LARGE_CHANGES_MIN = 100;
 /** Limits the additional commits of a batch, so that a source with only large transactions causes no lag. */
 const LARGE_COUNT_MAX = 8;
+const SEPARATE_COUNT_MAX = 32;
 
 export class Backlog {
   appliedLsn: Lsn;
@@ -118,6 +121,10 @@ export class Backlog {
     return this.#stream?.commitCount ?? 0;
   }
 
+  get heardAtMs(): number {
+    return this.#stream?.heardAtMs ?? Date.now();
+  }
+
   /** The commit time of the oldest transaction that is not applied. */
   get oldestCommitMs(): number | undefined {
     for (let segment: Segment | undefined = this.#head; segment !== undefined; segment = segment.next) {
@@ -159,7 +166,7 @@ export class Backlog {
   async nextBatch(): Promise<Batch> {
     const [cursor, { receivedLsn }, xids] = [this.cursor(), this.#stream!, [] as number[]];
     let [endLsn, sizeBytes] = [this.appliedLsn, 0];
-    const large: Transaction[] = [];
+    const [large, startLsns]: [Transaction[], Lsn[]] = [[], []];
     let open: Transaction | undefined;
     // Read enough of the last transaction to know whether it is large.
     const isInDoubt = (): boolean => open !== undefined && open.changeCount < LARGE_CHANGES_MIN;
@@ -171,6 +178,7 @@ export class Backlog {
       } else if (message.kind === 'begin') {
         open = { startLsn: endLsn, endLsn: (endLsn = message.minLsn + 1), changeCount: 0 };
         xids.push(message.xid);
+        startLsns.push(open.startLsn);
       } else {
         endLsn = message.lsn;
         if (open !== undefined && !isInDoubt()) large.push({ ...open, endLsn });
@@ -180,7 +188,8 @@ export class Backlog {
     if (open !== undefined) large.push({ ...open, changeCount: Infinity });
     const largest = large.sort((a, b) => b.changeCount - a.changeCount).slice(0, LARGE_COUNT_MAX);
     const cuts = largest.flatMap((each) => [each.startLsn, each.endLsn]).sort((a, b) => a - b);
-    return { endLsn, xids, cutLsns: [...new Set(cuts)].filter((lsn) => lsn > this.appliedLsn && lsn < endLsn) };
+    const cutLsns = [...new Set(cuts)].filter((lsn) => lsn > this.appliedLsn && lsn < endLsn);
+    return { endLsn, xids, cutLsns, optionalCutLsns: xids.length > SEPARATE_COUNT_MAX ? [] : startLsns.slice(1) };
   }
 
   /** Waits at least `minMs` unless much has arrived, and then until a transaction arrives or `maxMs` have passed. */

@@ -55,6 +55,8 @@ export class ChangeStream {
   receivedLsn: Lsn;
   /** The number of received transactions, including those without changes. */
   commitCount = 0;
+  /** When the source last sent anything. A silent source is asked to respond. */
+  heardAtMs = Date.now();
   onFailure: ((error: Error) => void) | undefined;
   readonly #client: Client;
   readonly #socket: Duplex;
@@ -115,7 +117,8 @@ export class ChangeStream {
     this.#receivedCommit = lastCommit;
     if (lastCommit !== undefined && slotLsn < lastCommit.endLsn) this.#awaited = lastCommit;
     this.#isVerified = slotLsn === position;
-    this.#timer = setInterval(() => this.#sendStatus(false), STATUS_INTERVAL_MS).unref();
+    const isSilent = (): boolean => Date.now() - this.heardAtMs > STATUS_INTERVAL_MS / 2;
+    this.#timer = setInterval(() => this.#sendStatus(isSilent()), STATUS_INTERVAL_MS).unref();
     const sql = `START_REPLICATION SLOT ${quoteName(name)} LOGICAL ${formatLsn(slotLsn)} ("include-timestamp")`;
     connectionOf(client).once('replicationStart', () => (this.#isStarted = true));
     const query = {
@@ -188,6 +191,7 @@ export class ChangeStream {
 
   #receive(chunk: Buffer): void {
     const lsn = readInt64(chunk, 1);
+    this.heardAtMs = Date.now();
     if (chunk[0] !== XLOG_DATA) {
       // A keepalive's position advances the slot while only other databases are written.
       if (this.#open === undefined) this.#reach(lsn);

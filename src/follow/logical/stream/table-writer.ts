@@ -22,6 +22,8 @@ const MISSING_VALUE: Refusal = 'the stream lacks a value of a new row';
 export class TableWriter {
   /** The table's key columns. Set only if the target has no index on them. */
   readonly unindexedKey: readonly string[] | undefined;
+  /** The columns of the keys that `write` reports. */
+  readonly keyColumns: readonly string[] | undefined;
   readonly #before: Table;
   readonly #after: Table;
   readonly #target: TargetTable;
@@ -37,6 +39,7 @@ export class TableWriter {
     const { key, columns } = after;
     if (key !== null && key.oid === before.key?.oid) {
       const names = (this.#key = columns.filter(({ number }) => key.columns.includes(number))).map(({ name }) => name);
+      this.keyColumns = names;
       if (!target.uniqueKeys.some((unique) => unique?.every((name) => names.includes(name)))) this.unindexedKey = names;
     }
     this.#adopt(columns);
