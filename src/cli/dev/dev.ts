@@ -25,7 +25,8 @@ export function devCommand(
 ): Command {
   const command = projectCommand('dev', 'give the current git branch its own database branch', HELP)
     .usage('[options] [-- <program> [arguments]]')
-    .option('--parent <branch>', 'parent of a new branch (default: "base" in strata.json, else the development base)');
+    .option('--parent <branch>', 'parent of a new branch (default: "base" in strata.json, else the development base)')
+    .option('--role <name>', 'Postgres role to connect as (default: "role" in strata.json, else the database owner)');
   return withDriverOptions(command)
     .option('--install-hook', 'also install a git hook that switches the database at each checkout')
     .addOption(new Option('--remove-hook', 'only remove that hook').conflicts('installHook'))

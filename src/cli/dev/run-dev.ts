@@ -17,6 +17,7 @@ import { type DevSettings, readSettings, rememberSettings } from './settings.ts'
 
 export interface DevOptions extends ProjectOptions, DriverOptions {
   readonly parent?: string;
+  readonly role?: string;
   readonly installHook?: true;
   readonly removeHook?: true;
   readonly fromHook?: true;
@@ -97,7 +98,9 @@ async function switchDatabase(
     lifetimeMs: settings.lifetimeMs,
   });
   const driver = options.driver ?? settings.driver ?? 'psql';
-  const plainUri = await branchUri(scope, branch, driver);
+  // The repository names a role of the shared platform too.
+  const role = options.role ?? (platform.isDevelopmentPlatform ? undefined : settings.role);
+  const plainUri = await branchUri(scope, branch, driver, role);
   const caFile = await caFileFor(context, api, plainUri, { driver, caFile: options.caFile });
   // A slow hook continues in the background, and must not overwrite the result of a later checkout.
   if (options.fromHook && (await currentBranch(worktree)) !== gitBranch) return undefined;
@@ -154,8 +157,15 @@ function summary({ branch, base, file }: Database): string {
 
 /** Returns the options of this command that the hook repeats. */
 function hookOptions({ directory = process.cwd() }: CliContext, options: DevOptions): string[] {
-  const { dataDir, project, parent, driver, caFile } = options;
-  const values = { 'data-dir': dataDir && resolve(directory, dataDir), project, parent, driver, 'ca-file': caFile };
+  const { dataDir, project, parent, role, driver, caFile } = options;
+  const values = {
+    'data-dir': dataDir && resolve(directory, dataDir),
+    project,
+    parent,
+    role,
+    driver,
+    'ca-file': caFile,
+  };
   return Object.entries(values).flatMap(([name, value]) => {
     if (value === undefined) return [];
     return value === false ? `--no-${name}` : `--${name}=${value}`;

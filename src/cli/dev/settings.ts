@@ -14,6 +14,7 @@ export interface DevSettings {
   /** The directory of the settings file or, without one, the root of the working tree. */
   readonly directory: string;
   readonly base?: string | undefined;
+  readonly role?: string | undefined;
   readonly envFile?: string | undefined;
   readonly variables: readonly string[];
   readonly driver?: Driver | undefined;
@@ -22,6 +23,7 @@ export interface DevSettings {
 
 interface Fields {
   readonly base?: string;
+  readonly role?: string;
   readonly env_file?: string;
   readonly variables?: readonly string[];
   readonly driver?: Driver;
@@ -34,6 +36,7 @@ const isName = (value: unknown): boolean => isText(value) && /^[A-Za-z_]\w*$/.te
 /** For each field, its check and the description of a valid value. */
 const FIELDS: Readonly<Record<keyof Fields, readonly [(value: unknown) => boolean, string]>> = {
   base: [isText, 'the name of a branch'],
+  role: [isText, 'the name of a Postgres role'],
   env_file: [isText, 'a path, such as ".env.local"'],
   variables: [
     (value) => Array.isArray(value) && value.length > 0 && value.every(isName),
@@ -61,6 +64,7 @@ export function readSettings(worktree: Worktree, report: (text: string) => void)
   return {
     directory: found ?? worktree.root,
     base: fields.base,
+    role: fields.role,
     envFile: fields.env_file?.replaceAll('\\', '/'),
     variables: fields.variables ?? ['DATABASE_URL'],
     driver: fields.driver,

@@ -169,9 +169,9 @@ export async function sessionUri(
   return verifiedUri(scope.api, await connectionUri(scope, wanted, options), environment);
 }
 
-/** Returns the connection string of a branch's first database, for its owner. */
-export async function branchUri(scope: ProjectScope, branch: Branch, driver: Driver): Promise<string> {
-  return uriOf(scope, await targetIn(scope, branch, undefined, {}), { driver });
+/** Returns the connection string of a branch's first database, by default for its owner. */
+export async function branchUri(scope: ProjectScope, branch: Branch, driver: Driver, role?: string): Promise<string> {
+  return uriOf(scope, await targetIn(scope, branch, undefined, { ...(role !== undefined && { role }) }), { driver });
 }
 
 interface Target {
