@@ -104,9 +104,9 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   base: ['process', 'net', 'trust', 'heap', 'native-library.ts', 'disk', '.', 'concurrency'],
   cli: [
     '.',
-    'dev',
     'leases',
     'requests',
+    'dev',
     'rehearsal',
     'users',
     'recovery',

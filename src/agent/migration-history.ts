@@ -6,7 +6,7 @@
  */
 import { type Client, escapeIdentifier } from 'pg';
 import { actAs } from '../merge/core/user-privileges.ts';
-import { toolTableOf } from '../merge/rows/migration-tools.ts';
+import { recordsMigrations, toolTableOf } from '../merge/rows/migration-tools.ts';
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
 import { quoteName } from '../postgres/sql-text.ts';
 
@@ -60,7 +60,7 @@ export async function copyMigrationHistory(from: Client, to: Client, role: strin
 
 function isHistory(table: Candidate): boolean {
   const tool = toolTableOf(table);
-  if (tool === undefined || (tool.migration === undefined && tool.isCurrentVersion === undefined)) return false;
+  if (tool === undefined || !recordsMigrations(tool)) return false;
   // Later versions of Drizzle add a column with the migration's name to their history table.
   const known = [...tool.columns, ...(tool.incidental ?? []), 'name'];
   return table.columns.every(({ name }) => known.includes(name));

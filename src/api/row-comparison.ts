@@ -460,7 +460,7 @@ export interface MergedTable {
   digest?: string;
 }
 
-export type MergeWarningKind = 'drop' | 'delete' | 'rewrite' | 'lock' | 'unverified';
+export type MergeWarningKind = 'drop' | 'delete' | 'rewrite' | 'lock' | 'unverified' | 'access';
 
 /** A step of a merge that destroys data or blocks clients. */
 export interface MergeWarning {

@@ -18,6 +18,7 @@ import { notesOnShardedViews, refreshViews, viewsToRefresh } from './schema/refr
 import { withDataStepAdvice } from './rowless/findings.ts';
 import { rejectUnmatchedRules } from './rows/rules.ts';
 import { prepareOthers } from './shards/home-shard.ts';
+import { findUnusable, readObjectOids } from './unusable-objects.ts';
 import { readWarnings } from './warnings.ts';
 
 const IS_NEW =
@@ -79,7 +80,7 @@ interface LiveTarget {
 async function tryMerge(
   ours: ComparedCluster,
   merges: readonly (DatabaseMerge & { readonly alone: DoneAlone })[],
-  { willCommit, shards, spoolDirectory }: MergeEnd & { readonly spoolDirectory: string },
+  { willCommit, shards, spoolDirectory, maxWaitMs }: MergeEnd & { readonly spoolDirectory: string },
   live: LiveTarget | undefined,
 ): Promise<MergeOutcome[]> {
   using spools = new SpoolStore(spoolDirectory);
@@ -129,6 +130,11 @@ async function tryMerge(
       const isSharded = database === shards?.database;
       const changes = { merging: sides.ours, committed, tables, refreshed: isSharded ? [] : refreshed };
       const warnings = [...(merging.outcome.warnings ?? []), ...(await readWarnings(changes))];
+      // A limit on the clients' wait leaves no time for this search.
+      const mayAddObjects = merging.outcome.statements.length > 0 && conflicts.length === 0 && merge.isUndo !== true;
+      if (mayAddObjects && (isPreview || maxWaitMs === undefined)) {
+        warnings.push(...(await findUnusable(sides.ours, await readObjectOids(committed))));
+      }
       void committed.end();
       const script = conflicts.length === 0 ? await merging.script?.(refreshed, warnings) : undefined;
       for (const text of script ?? []) await merge.writeScript!(text);

@@ -16,19 +16,25 @@ import type {
 import { ADMIN_DATABASE, type AdminAddress } from '../../compute/admin/admin.ts';
 import { withAdminSession } from '../../compute/admin/admin-sessions.ts';
 import type { Compute } from '../../compute/compute.ts';
+import { findUnusable, readObjectOids } from '../../merge/unusable-objects.ts';
 import { runRaw } from '../../pg-tools/raw-query.ts';
+import { literal } from '../../postgres/sql-text.ts';
 import { finishRecording, startRecording } from '../recording/recording.ts';
 import { CONFINE, endScriptSession, loginOf, openScriptSession } from './script-session.ts';
 import { BEFORE_RESULT, STEP_RESULT, type StepResult } from './step-result.ts';
 
 /** How often the session is checked for a wait beyond the lock timeout, which the script may have raised. */
 const WATCH_INTERVAL_MS = 250;
+/** How long a concurrent index build waits for one of the target's transactions. Other merges wait for it. */
+const CONCURRENT_WAIT_MS = 3_600_000;
 const MESSAGE_LENGTH_MAX = 2000;
 const LOCK_NOT_AVAILABLE = '55P03';
 
+/** A prepared transaction has the process ID 0. It may never end, so the shorter limit always applies to it. */
 const END_WAITING = `SELECT pg_terminate_backend(pid) FROM pg_stat_activity a
   WHERE usename = $1 AND ($3 OR wait_event_type = 'Lock' AND EXISTS (
-    SELECT FROM pg_locks WHERE pid = a.pid AND waitstart < clock_timestamp() - $2 * interval '1 ms'))`;
+    SELECT FROM pg_locks WHERE pid = a.pid AND waitstart < clock_timestamp()
+      - CASE WHEN 0 = ANY (pg_blocking_pids(a.pid)) THEN $2::float8 ELSE $4::float8 END * interval '1 ms'))`;
 const BEFORE_REHEARSAL = `SELECT
   ARRAY(SELECT indexrelid::regclass::text FROM pg_index JOIN pg_class c ON c.oid = indexrelid
     WHERE NOT indisvalid AND relkind = 'i' ORDER BY 1) AS "invalidIndexes",
@@ -49,6 +55,7 @@ export async function rehearseScript(compute: Compute, job: ScriptJob, signal: A
   const before = await withAdminSession(address, job.database, (admin) =>
     admin.query<Pick<RehearsedScript, 'invalidIndexes' | 'unloggedTables'>>(BEFORE_REHEARSAL),
   );
+  const oldOids = await withAdminSession(address, job.database, readObjectOids);
   const numbers: (number | undefined)[] = [];
   await startRecording(compute);
   const outcome = await runScript(address, job, { signal, onSend: (number) => numbers.push(number) });
@@ -57,8 +64,10 @@ export async function rehearseScript(compute: Compute, job: ScriptJob, signal: A
     const number = numbers[each.number - 1];
     return number === undefined ? [] : { ...each, number };
   });
+  const unusable = await withAdminSession(address, job.database, (admin) => findUnusable(admin, oldOids));
   return {
     ...outcome,
+    unusable: unusable.map(({ message }) => message),
     recording: { ...recorded, statements, statement_count: numbers.filter((each) => each !== undefined).length },
     ...before.rows[0]!,
   };
@@ -86,6 +95,7 @@ class ScriptRun {
   /** The number of the script's statement that was sent last. */
   #number: number;
   #hasApplied = false;
+  #isConcurrent = false;
 
   constructor(client: Client, admin: Client, job: ScriptJob, options: RunOptions) {
     this.#client = client;
@@ -123,7 +133,7 @@ class ScriptRun {
     if (step.kind === 'standalone') {
       this.#hasApplied = true;
       await journal?.willApply(step, undefined);
-      await this.#send(statements[0]!);
+      await (statements[0]!.isConcurrent ? this.#sendConcurrent(statements[0]!) : this.#send(statements[0]!));
       await this.#admin.query(FLUSH);
       await this.#checkCommitted();
     } else {
@@ -172,6 +182,16 @@ class ScriptRun {
     await once(this.#client.query(query), 'end');
   }
 
+  /** The lock timeout protects the clients that queue behind a statement. Here it would only leave an invalid index. */
+  async #sendConcurrent(statement: ScriptStatement): Promise<void> {
+    const [before] = await this.#sendOwn<{ lock_timeout: string }>('SHOW lock_timeout');
+    await this.#sendOwn('SET lock_timeout = 0');
+    this.#isConcurrent = true;
+    await this.#send(statement);
+    this.#isConcurrent = false;
+    await this.#sendOwn(`SET lock_timeout = ${literal(before!.lock_timeout)}`);
+  }
+
   async #sendOwn<Row extends object>(sql: string): Promise<Row[]> {
     this.#options.onSend?.(undefined);
     return (await this.#client.query<Row>(sql)).rows;
@@ -183,7 +203,9 @@ class ScriptRun {
     for (;;) {
       await sleep(WATCH_INTERVAL_MS, undefined, { signal });
       const cancelled = this.#options.signal ?? (this.#hasApplied ? undefined : this.#options.journal?.signal);
-      const values = [loginOf(id), lockTimeoutMs + WATCH_INTERVAL_MS, cancelled?.aborted === true];
+      const limitMs = lockTimeoutMs + WATCH_INTERVAL_MS;
+      const longerMs = Math.max(limitMs, this.#isConcurrent ? CONCURRENT_WAIT_MS : 0);
+      const values = [loginOf(id), limitMs, cancelled?.aborted === true, longerMs];
       if ((await this.#admin.query(END_WAITING, values)).rowCount !== 0) return true;
     }
   }

@@ -26,7 +26,7 @@ export const RISKS = {
   accept_takeover: { help: 'permanently replace the previous platform, although it may still be running' },
   accept_unsaved_key: { help: 'encrypt the backup although no saved copy of the recovery key is confirmed' },
   confirm_unreverted: { help: 'confirm that no earlier script has reverted these rows' },
-  confirm_unverified: { help: 'confirm the changes that the review could not verify' },
+  confirm_unverified: { help: 'confirm the changes that Strata could not verify' },
   rotate_passwords: { help: "also replace production's passwords; applications then need new connection strings" },
 } as const satisfies Readonly<Record<string, RiskKind>>;
 

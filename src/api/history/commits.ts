@@ -49,6 +49,9 @@ export interface CommitList {
   readonly incomplete: readonly Commit[];
 }
 
+/** The most tables, and the most schema changes, that are listed for one commit. */
+export const COMMIT_ITEMS_MAX = 50;
+
 export interface SummarizedCommit extends Commit {
   readonly xid: number;
   readonly database: string;

@@ -15,11 +15,8 @@ export interface RowlessTerms {
   readonly script?: string | undefined;
   /** The changed tables on all shards of a sharded source, under the names that they had at its branch point. */
   readonly shardTallies?: readonly RowTally[] | undefined;
-  /**
-   * Resolves to true if the source's WAL shows that all of `later` committed after all of `earlier`. Transaction IDs
-   * do not show that, because a subtransaction has a higher ID than its parent.
-   */
-  readonly committedAfter: (earlier: readonly string[], later: readonly string[]) => Promise<boolean>;
+  /** `histories` are the tables that record migrations, as `schema.name`. */
+  readonly readWriters: (histories: readonly string[]) => Promise<RowWriters>;
 }
 
 export interface MaskedColumns {
@@ -37,4 +34,30 @@ export interface RowTally {
   readonly deleted: number;
   /** For each changed column, the number of old rows with another value. A new column begins with its default. */
   readonly columns: ReadonlyMap<string, number>;
+}
+
+/** By `schema.name`. A table that is missing counts as migrated (`writersIn`). */
+export type RowWriters = ReadonlyMap<string, TableWriters>;
+
+/** What has written a table of the source since the merge base. Without the first three, only the application has. */
+export interface TableWriters {
+  readonly isMigrated?: true;
+  /** Written before a schema change that was not in one transaction with the record of a migration. */
+  readonly mayPrepare?: true;
+  /** Rewritten, updated in bulk, or written after a schema change that no record of a migration has followed. */
+  readonly mayBackfill?: true;
+  /** What migrations have done to its rows. */
+  readonly inserted?: true;
+  readonly updated?: true;
+  readonly deleted?: true;
+  /** Updated outside all migrations. */
+  readonly hasOtherUpdates?: true;
+}
+
+export function writersIn(all: RowWriters, schema: string, name: string): TableWriters {
+  return all.get(`${schema}.${name}`) ?? { isMigrated: true };
+}
+
+export function isOnlyApplication({ isMigrated, mayPrepare, mayBackfill }: TableWriters): boolean {
+  return !isMigrated && !mayPrepare && !mayBackfill;
 }

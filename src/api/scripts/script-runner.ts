@@ -11,6 +11,8 @@ export interface ScriptStatement {
    * script continues in another session.
    */
   readonly kind: 'begin' | 'commit' | 'standalone' | 'setting' | 'other';
+  /** True for a concurrent build or drop of an index, whose waits block no client. */
+  readonly isConcurrent?: true;
   /** The lines that follow COPY … FROM stdin. */
   readonly copyData?: string;
 }
@@ -63,6 +65,8 @@ export interface RehearsedScript extends ScriptOutcome {
   readonly invalidIndexes: readonly string[];
   /** The unqualified names of the unlogged tables, which are empty in a copy. */
   readonly unloggedTables?: readonly string[];
+  /** The warnings about new objects that the roles of their neighbours cannot use. */
+  readonly unusable?: readonly string[];
 }
 
 export interface ScriptRunner {

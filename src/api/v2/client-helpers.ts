@@ -2,6 +2,7 @@
 import type { BranchOperation } from '../access/branch-rules.ts';
 import type { AuditLogEntry } from './accounts.ts';
 import type { Branch } from './branches.ts';
+import type { MergeRequest } from './merges.ts';
 import type { Operation } from './operations.ts';
 
 export interface BranchParams {
@@ -63,4 +64,11 @@ export function isRunning({ status }: Operation): boolean {
 export function describeStatus({ status, step, progress }: Operation): string {
   const details = [step, progress].filter(Boolean).join(': ');
   return details === '' ? status : `${status} (${details})`;
+}
+
+/** Returns the script of a request for a file or the clipboard, where only its first line can show its status. */
+export function exportedScript({ number, status, script }: MergeRequest): string {
+  if (status === 'approved') return `-- Approved in merge request ${number}.\n${script!.sql}`;
+  if (status === 'merged') return `-- Merge request ${number} has already run this script.\n${script!.sql}`;
+  return `-- NOT APPROVED: merge request ${number} is ${status}. Do not apply this script.\n${script!.sql}`;
 }

@@ -91,7 +91,7 @@ const resolvedConflict = record(
 const warning = record(
   {
     kind: typed<MergeWarningKind>(
-      described(text, 'drop, delete, rewrite, lock or unverified. Later releases may add kinds.'),
+      described(text, 'drop, delete, rewrite, lock, unverified or access. Later releases may add kinds.'),
     ),
     db_name: text,
     message: text,

@@ -4,6 +4,7 @@ import { MERGE_WAIT_MS_MIN, type Settlement } from '../../api/row-comparison.ts'
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { MergeAnswer, MergeOptions as MergeBody } from '../../api/v2/merges.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
+import { withRisks } from '../client/consent.ts';
 import { findBranch } from '../client/entities.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatCount } from '../../base/format.ts';
@@ -123,7 +124,7 @@ export function mergeCommand(context: CliContext): Command {
     'merge the schema and row changes of a branch into another branch',
     MERGE_HELP,
   );
-  return withSharedOptions(command, 'all databases together')
+  return withRisks(withSharedOptions(command, 'all databases together'), 'confirm_unverified')
     .option(...RULE_OPTION)
     .option('--fast-forward', 'replace the contents of a target branch that has no changes of its own', false)
     .option('--schema-only', 'merge no rows into a sharded target branch', false)

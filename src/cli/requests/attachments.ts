@@ -8,6 +8,8 @@ import { CliError } from '../../base/cli-error.ts';
 import { formatCount, formatTable } from '../../base/format.ts';
 import type { CliContext } from '../client/context.ts';
 import { readTextFile } from '../client/text-file.ts';
+import { findWorktree } from '../dev/git.ts';
+import { readSettings } from '../dev/settings.ts';
 import { readRules } from '../masks/masking.ts';
 import { oneLine } from '../rehearsal/findings.ts';
 import { rehearsalText } from '../rehearsal/report-text.ts';
@@ -26,7 +28,7 @@ export function withAttachingOptions(command: Command): Command {
   return command
     .option('--script <file>', 'SQL migration that the approval runs instead of a merge')
     .option('--database <name>', 'database in which the script runs, if there are several')
-    .option('--role <name>', 'role that runs the script (default: the owner of the database)')
+    .option('--role <name>', 'role that runs the script (default: that of "strata dev", else the database owner)')
     .option('--masking-rules <file>', 'masking rules to propose for the new columns');
 }
 
@@ -41,6 +43,18 @@ export async function readAttachments(context: CliContext, options: AttachingOpt
     ...(script !== undefined && { script: script === false ? null : { sql: read(script), db_name, role_name } }),
     ...(rules !== undefined && { masking_rules: rules === false ? null : (await readRules(context, rules)).document }),
   };
+}
+
+/** A script from a branch of `strata dev` runs as the role that the repository names, as it did on that branch. */
+export async function withDevRole(
+  context: CliContext,
+  attached: RequestAttachments,
+  sourceName: string,
+): Promise<RequestAttachments> {
+  const { script } = attached;
+  if (!script || script.role_name !== undefined || !sourceName.startsWith('dev/')) return attached;
+  const worktree = await findWorktree(context).catch(() => undefined);
+  return { ...attached, script: { ...script, role_name: worktree && readSettings(worktree, context.printError).role } };
 }
 
 export function attachmentLines({ script, masking_rules: document }: MergeRequest): string[] {

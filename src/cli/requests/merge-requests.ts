@@ -4,7 +4,7 @@ import { Command, InvalidArgumentError, Option } from 'commander';
 import { APPLY_OUTSIDE } from '../../api/access/branch-rules.ts';
 import { lookUpBranch } from '../../api/client/lookup.ts';
 import type { Branch } from '../../api/v2/branches.ts';
-import { countRows } from '../../api/v2/client-helpers.ts';
+import { countRows, exportedScript } from '../../api/v2/client-helpers.ts';
 import type { MergeAnswer, MergeRequest } from '../../api/v2/merges.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatAgo, formatFields, formatTable, quoteForShell } from '../../base/format.ts';
@@ -38,6 +38,7 @@ import {
   rehearsalLines,
   runLines,
   withAttachingOptions,
+  withDevRole,
 } from './attachments.ts';
 
 interface ReviewOptions extends ProjectOptions, ResolvingOptions {
@@ -144,11 +145,12 @@ function createCommand(context: CliContext): Command {
     .requiredOption('--title <text>', 'what the merge is for')
     .option('--into <branch>', 'name or ID of the target branch (default: the parent, else the default branch)')
     .action(async (wanted: string, options: CreateOptions) => {
-      const attached = await readAttachments(context, options);
+      const given = await readAttachments(context, options);
       const scope = await openProject(context, options);
       const { api, project } = scope;
       const source = await findBranch(api, project, wanted);
       const target = await findBranch(api, project, options.into ?? source.parent_id);
+      const attached = await withDevRole(context, given, source.name);
       const body = {
         merge_request: { title: options.title, source_branch_id: source.id, branch_id: target.id, ...attached },
       };
@@ -184,9 +186,8 @@ async function migrationOf({ api, project }: ProjectScope, source: Branch, targe
   }
   const { schema_statements: statements, warnings } = answer;
   const lines = [
-    statements.length === 0
-      ? '-- No schema change can be applied.'
-      : '-- Review this SQL, and apply it to that server:',
+    '-- NOT APPROVED: this is a draft for the script of a merge request (--script).',
+    ...(statements.length === 0 ? ['-- No schema change can be applied.'] : []),
     '-- It has no data steps, and records no migration.',
     ...warnings.flatMap(({ kind, message }) => (kind === 'unverified' ? comment(`warning: ${message}`) : [])),
     ...withoutOwners(statements.map(terminated)),
@@ -214,9 +215,10 @@ function updateCommand(context: CliContext): Command {
     .option('--no-script', 'remove the script')
     .option('--no-masking-rules', 'remove the masking rules')
     .action(async (request: string, options: ProjectOptions & AttachingOptions) => {
-      const attached = await readAttachments(context, options);
-      if (Object.keys(attached).length === 0) throw new CliError('specify --script or --masking-rules', 2);
-      const { api, project } = await openProject(context, options);
+      const given = await readAttachments(context, options);
+      if (Object.keys(given).length === 0) throw new CliError('specify --script or --masking-rules', 2);
+      const { api, project, found } = await openRequest(context, request, options);
+      const attached = found.script ? given : await withDevRole(context, given, found.source_branch_name);
       const { merge_request: updated } = await api.request('PATCH /projects/:project/merge_requests/:request', {
         ...{ project: project.id, request },
         body: { merge_request: attached },
@@ -230,12 +232,11 @@ function showCommand(context: CliContext): Command {
     .option('--sql', 'print only the script')
     .action(async (request: string, options: ProjectOptions & { readonly sql?: true }) => {
       const { found } = await openRequest(context, request, options);
-      const sql = found.script?.sql;
-      if (options.sql && sql === undefined) {
+      if (options.sql && found.script?.sql === undefined) {
         throw new CliError(`merge request ${request} has no script that you can read: omit --sql`);
       }
       const details = () => [detailsOf(found, context), ...attachmentLines(found).map(visible)].join('\n');
-      show(context, options, found, options.sql ? () => sql!.replace(/\n$/, '') : details);
+      show(context, options, found, options.sql ? () => exportedScript(found).replace(/\n$/, '') : details);
     });
 }
 

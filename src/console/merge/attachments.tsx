@@ -2,6 +2,7 @@
 import { useState } from 'preact/hooks';
 import { stringify } from 'yaml';
 import type { Branch } from '../../api/v2/branches.ts';
+import { exportedScript } from '../../api/v2/client-helpers.ts';
 import type { MergeRequest } from '../../api/v2/merges.ts';
 import type { RequestScript } from '../../api/v2/rehearsal/scripts.ts';
 import { formatCount } from '../../base/format.ts';
@@ -34,7 +35,7 @@ export function Attachments({ request }: RequestProps) {
             <span class="quiet">
               {formatCount(script.statement_count, 'statement')} in database {script.db_name}, as {script.role_name}
             </span>
-            {script.sql !== undefined && <CopyButton text={script.sql} label="Copy script" />}
+            {script.sql !== undefined && <CopyButton text={exportedScript(request)} label="Copy script" />}
           </div>
           {script.sql !== undefined && <pre class="whole">{script.sql}</pre>}
         </section>

@@ -17,6 +17,7 @@ const WARNING_TAGS: Readonly<Record<string, string>> = {
   rewrite: 'Rewrite',
   lock: 'Blocking',
   unverified: 'Unverified',
+  access: 'No access',
 };
 
 /** Classifies a merge warning. An unknown kind, from a later release, counts as destructive. */

@@ -140,7 +140,7 @@ function Actions({ review, preview, newItems, isMerging, onMerge }: ActionsProps
   const movesRows = !isUndo && review.isSchemaOnly !== true;
   const restrictedRows = useRestrictedRows(movesRows && request === undefined ? source : undefined, target);
   const asks = toConfirm.length > 0 || restrictedRows.view !== null;
-  const question = toConfirm.some(({ kind }) => kind !== 'unverified')
+  const question = toConfirm.some(({ kind }) => kind !== 'unverified' && kind !== 'access')
     ? `Remove data or objects from ${target.name}?`
     : `Merge into ${target.name}?`;
   const conflicts = [...(answer?.conflicts ?? []), ...(answer?.resolved_conflicts ?? [])];

@@ -25,6 +25,7 @@ import {
 } from '../branches/merge-records.ts';
 import { stateAt } from '../commits/resolve-commits.ts';
 import { refusalsOf } from '../core/branch-traits.ts';
+import { currentConsent } from '../core/consent.ts';
 import type { ControlContext } from '../core/context.ts';
 import { recordBeforeLocks } from '../core/record-ahead.ts';
 import { type ComparedBranches, type ComparedPoints, withComparedBranches } from '../diff/branch-rows.ts';
@@ -40,7 +41,7 @@ import type { BranchMerge, MergedDatabase, MergeParts, MergeTerms } from './merg
 import { changeStatus } from './request-records.ts';
 import { BranchChangedError, rejectStalePreview } from './stale-preview.ts';
 import { mergeAfterRehearsal } from './rehearsal.ts';
-import { rowlessTerms } from './rowless-merges.ts';
+import { requireConfirmed, rowlessTerms, unverifiedIn } from './rowless-merges.ts';
 import { sequenceStepsOf } from './sequence-steps.ts';
 import { checkTraits, withOtherShards } from './sharded-merges.ts';
 import { currentLayout } from '../metadata/shard-layouts.ts';
@@ -86,7 +87,8 @@ export async function mergeBranch(parts: MergeParts, asked: MergedPair, options:
   const isSwitch = options.undo === true ? undoableFastForward(metadata, pair) !== undefined : options.fast_forward;
   const refs = { projectId, branchId: pair.branch.id, sourceId: pair.source.id };
   const operationId = operations.begin(isSwitch ? 'fast_forward' : 'merge', refs);
-  const work = (job: Job) => mergeAsAsked(parts, readPair(), { ...options, job });
+  const consent = currentConsent();
+  const work = (job: Job) => mergeAsAsked(parts, readPair(), { ...options, job, consent });
   const onFinished = (merged: BranchMerge): void => {
     if (countConflicts(merged) > 0) operations.fail(operationId, conflictMessage(merged));
   };
@@ -213,10 +215,10 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
       ? await Promise.all(names.map((database) => pointsOf(parts, pair, database, approval?.sourceLsn)))
       : await Promise.all(undone.map((each) => undoingPoints(parts, pair, each)));
   const rowless = new Map<string, RowMerge['withoutRows']>();
-  for (const { database, history } of reverted ? [] : databasePoints) {
+  for (const { database, history, points } of reverted ? [] : databasePoints) {
     const isRowless =
       isSharded || branch.follow_method !== null || (history.isSchemaOnly === true && pick === undefined);
-    if (isRowless) rowless.set(database, await rowlessTerms(parts, pair, database, options));
+    if (isRowless) rowless.set(database, await rowlessTerms(parts, pair, { database, base: points.base! }, options));
   }
   const groups = [...Map.groupBy(databasePoints, ({ points }) => JSON.stringify(points)).values()];
   const settled = approval?.resolutions ?? resolvedConflicts(metadata, pair, resolver);
@@ -284,6 +286,8 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
     const databasesOf = (outcomes: readonly MergeOutcome[]): MergedDatabase[] =>
       outcomes.map((outcome, at) => ({ ...outcome, database: merges[at]!.database, baseLsn: baseLsns[at]! }));
     const storeRecord = job && (await recordBeforeLocks(storage));
+    const mustConfirm = approval === undefined && rowless.size > 0;
+    const isUnconfirmed = mustConfirm && options.consent?.acceptance.confirm_unverified !== true;
     let startedXid: string | undefined;
     const end: MergeEnd = {
       isPreview,
@@ -291,6 +295,12 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
       signal: job?.signal,
       willCommit: async (xid, all, commitsLsn) => {
         await approval?.verify(databasesOf(all));
+        if (isUnconfirmed && unverifiedIn(all).length > 0) {
+          throw new StrataError(
+            'conflict',
+            `${branch.name} changed during the merge, so nothing was merged: try again`,
+          );
+        }
         refuseRestored(parts, pair);
         metadata.transaction(() => {
           job?.commit();
@@ -311,6 +321,7 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
     const preview = async (some: typeof merges) => {
       const rehearsed = await withCopy((copy) => runOn(copy, some, { ...end, isPreview: true }), isRolledBack);
       await approval?.verify(databasesOf(rehearsed));
+      if (mustConfirm) requireConfirmed(metadata, pair, rehearsed, options.consent);
       return rehearsed;
     };
     const triesAnySchema = end.maxWaitMs !== undefined || isSharded;

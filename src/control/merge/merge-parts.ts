@@ -4,6 +4,7 @@ import type { MergeOutcome, RowMerge, Settlement } from '../../api/row-compariso
 import type { MergeOptions } from '../../api/v2/merges.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { CommitRange } from '../commits/resolve-commits.ts';
+import type { Consent } from '../core/consent.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import type { Projects } from '../projects/projects.ts';
@@ -31,6 +32,7 @@ export interface MergeTerms extends Omit<MergeOptions, 'source_branch_id'> {
   readonly writeScript?: RowMerge['writeScript'];
   /** Absent for a preview. */
   readonly job?: Job;
+  readonly consent?: Consent;
 }
 
 /**

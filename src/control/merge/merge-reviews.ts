@@ -21,6 +21,7 @@ import { hasTransactionEnded } from './fast-forward-check.ts';
 import type { Approval, BranchMerge, MergedDatabase, MergeParts } from './merge-parts.ts';
 import type { MergeRequests } from './merge-requests.ts';
 import type { MergeRequestRow } from './request-records.ts';
+import { unverifiedIn } from './rowless-merges.ts';
 import { rejectsScripts } from './scripts/attachments.ts';
 import { findChangeSince } from './stale-preview.ts';
 
@@ -127,11 +128,6 @@ export function approveRequest(
 
 function mustConfirm({ unverified = [] }: ReviewBasis): boolean {
   return unverified.length > 0;
-}
-
-function unverifiedIn(outcomes: readonly MergeOutcome[]): string[] {
-  const all = outcomes.flatMap(({ warnings = [] }) => warnings);
-  return all.flatMap(({ kind, message }) => (kind === 'unverified' ? message : []));
 }
 
 /** Returns a review that can be approved. Throws if it is void, or has a risk that is not accepted. */

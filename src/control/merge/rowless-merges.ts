@@ -1,29 +1,34 @@
 /** Gathers what a merge without rows needs to know about its source, and cannot read from its three databases. */
+import { ON_SHARDS } from '../../api/access/branch-rules.ts';
 import type { ReviewedTable } from '../../api/masker/masker.ts';
 import { RowCounter } from '../../api/merge/row-counter.ts';
 import type { RowlessTerms, RowTally } from '../../api/merge/rowless.ts';
+import type { MergeOutcome } from '../../api/row-comparison.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
 import { originalsOf } from '../access/restriction.ts';
+import { type Consent, requireAccepted } from '../core/consent.ts';
 import { beginningOf, withComparedRows } from '../diff/branch-rows.ts';
+import type { PointOfBranch } from '../history/past-branches.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
 import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { requireClusterVersion } from '../metadata/settings.ts';
 import { currentLayout } from '../metadata/shard-layouts.ts';
 import type { MergeParts, MergeTerms } from './merge-parts.ts';
+import { readRowWriters } from './row-writers.ts';
 import { rejectsScripts } from './scripts/attachments.ts';
 
-/** An agent of an earlier cluster version would drop the source's data steps without a conflict. */
-const CLUSTER_VERSION = 10;
+/** An agent of an earlier cluster version has other `RowlessTerms`. */
+const CLUSTER_VERSION = 19;
 
 export async function rowlessTerms(
   parts: MergeParts,
   pair: MergedPair,
-  database: string,
+  { database, base }: { readonly database: string; readonly base: PointOfBranch },
   { standIn = pair.branch, script }: MergeTerms,
 ): Promise<RowlessTerms> {
-  const { metadata, storage } = parts.context;
+  const { metadata } = parts.context;
   const { source, branch } = pair;
   requireClusterVersion(metadata, CLUSTER_VERSION, 'merge a schema without its rows');
   const isStandIn = standIn.id !== branch.id;
@@ -35,15 +40,28 @@ export async function rowlessTerms(
     hasUnseenRows: isStandIn || branch.follow_method !== null || currentLayout(metadata, branch) !== undefined,
     masked: copy !== undefined && hasMaskedTimeline(copy) ? maskedColumns(metadata, copy, database) : undefined,
     shardTallies: await tallyShards(parts, pair, database),
-    committedAfter: async (earlier, later) => {
-      const start = { timelineId: source.timeline_id, lsn: source.ancestor_lsn };
-      // If the WAL is gone, the order is unknown, and the merge reports a conflict.
-      const commits = await storage.findCommits(start, [...earlier, ...later]).catch(() => undefined);
-      if (commits === undefined || commits.size === 0) return false;
-      const lsnOf = (xid: string) => commits.get(xid)!.afterLsn;
-      return Math.max(...earlier.map(lsnOf)) < Math.min(...later.map(lsnOf));
-    },
+    readWriters: (histories) => readRowWriters(parts, { source, base, database }, histories),
   };
+}
+
+export function unverifiedIn(outcomes: readonly MergeOutcome[]): string[] {
+  const all = outcomes.flatMap(({ warnings = [] }) => warnings);
+  return all.flatMap(({ kind, message }) => (kind === 'unverified' ? message : []));
+}
+
+/** Throws if a merge that has no review would apply unverified changes, and its request does not accept that. */
+export function requireConfirmed(
+  metadata: Metadata,
+  pair: MergedPair,
+  outcomes: readonly MergeOutcome[],
+  consent: Consent | undefined,
+): void {
+  const unverified = unverifiedIn(outcomes);
+  if (unverified.length === 0 || outcomes.some(({ conflicts }) => conflicts.length > 0)) return;
+  const other = rejectsScripts(metadata, pair) ? ON_SHARDS : 'attach the migration to a merge request (--script)';
+  const problem = `Strata cannot verify these changes of ${pair.source.name}:`;
+  const message = [problem, ...unverified, `check that they lack no data step, or ${other}`].join('\n');
+  requireAccepted([{ name: 'confirm_unverified', message }], consent);
 }
 
 /** After a full copy, the former timeline of a masked branch belongs to a backup branch, which has no rules. */

@@ -140,7 +140,11 @@ type Options = Partial<DatabaseMerge> & { readonly terms?: Partial<RowlessTerms>
 
 async function merge(base: 'masked' | 'bare', { terms, target = 'real', ...options }: Options = {}, isPreview = true) {
   const masked = ['t', 'parts', 'people'].map((name) => ({ schema: 'public', name, columns: ['name', 'owner'] }));
-  const withoutRows = { hasUnseenRows: false, committedAfter: async () => false, ...(base === 'masked' && { masked }) };
+  const withoutRows = {
+    hasUnseenRows: false,
+    readWriters: async () => new Map(),
+    ...(base === 'masked' && { masked }),
+  };
   const all = {
     ...{ database: 'all', comparison: { changed: 'unknown', isBase: true }, isTargetOfBase: false },
     ...{ settled: new Map(), rules: new Map(), base: side(base), theirs: side('theirs') },

@@ -3,22 +3,29 @@
  * Where the source cannot have any, the merge gets an `unverified` warning. No finding quotes a value of the target.
  */
 import { ON_SHARDS } from '../../api/access/branch-rules.ts';
-import type { RowlessTerms, RowTally } from '../../api/merge/rowless.ts';
+import {
+  isOnlyApplication,
+  type RowlessTerms,
+  type RowTally,
+  type RowWriters,
+  writersIn,
+} from '../../api/merge/rowless.ts';
 import type { MergeWarning } from '../../api/row-comparison.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
+import { hasOldFile } from '../core/added-column-values.ts';
 import type { Conflicts } from '../core/conflicts.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import type { Table } from '../core/tables.ts';
 import type { MergeRole } from '../core/user-privileges.ts';
 import type { PairOptions } from '../diff/table-pairs.ts';
-import { toolTableOf } from '../rows/migration-tools.ts';
+import { recordsMigrations, toolTableOf } from '../rows/migration-tools.ts';
 import type { SchemaStep } from '../schema/schema-step.ts';
 import { type Evidence, judgeColumn } from './column-steps.ts';
 import { findEmptied, findOriginal } from './empty-tables.ts';
 import { report, type Unproven } from './findings.ts';
 import { findMaskedLiterals, findPlaceholders, type MaskedLiteral } from './masked-literals.ts';
-import { type Migration, newMigrations } from './new-migrations.ts';
+import { newMigrations } from './new-migrations.ts';
 import { findSetSequences } from './sequence-values.ts';
 import {
   attributeOf,
@@ -31,7 +38,6 @@ import {
   readAttributes,
   readUnlogged,
   type SourceTable,
-  writersOf,
 } from './source-tables.ts';
 
 interface Context {
@@ -54,6 +60,7 @@ export class DataSteps {
   readonly #notes: string[] = [];
   /** The target's unlogged tables. They are always empty in the copy on which a preview runs. */
   #unlogged: ReadonlySet<Table> = new Set();
+  #writers: RowWriters = new Map();
 
   private constructor(context: Context, attributes: Evidence['attributes'], literals: readonly MaskedLiteral[]) {
     this.#context = context;
@@ -76,16 +83,20 @@ export class DataSteps {
       new Map([...logged[side], ...(await readUnlogged(sides[side]))].map((table) => [keyOf(table), table]));
     const [base, theirs, ours] = await Promise.all([read('base'), read('theirs'), read('ours')]);
     this.#unlogged = new Set([...ours.values()].slice(logged.ours.length));
-    const [tables, migrations]: [SourceTable[], Migration[]] = [[], []];
+    const [tables, migrations]: [SourceTable[], string[]] = [[], []];
     for (const [key, table] of theirs) {
       const versions = { base: base.get(key), theirs: table, ours: ours.get(key) };
       if (toolTableOf(table) !== undefined) migrations.push(...(await newMigrations(sides, versions, role)));
       else tables.push(this.#onAllShards(await this.#compare(versions)));
     }
+    if (!terms.shardTallies && tables.some(isWritten)) {
+      const histories = [...theirs.values()].filter((table) => recordsMigrations(toolTableOf(table)));
+      this.#writers = await terms.readWriters(histories.map(nameOf));
+    }
     for (const table of tables) await this.#judgeColumns(table);
     for (const each of tables) if (!each.base && !each.ours) await this.#judgeNewTable(each.theirs, base, ours);
     const dropped = await this.#judgeDrops(base, theirs, ours, tables);
-    for (const table of tables) await this.#judgeRows(table, migrations, dropped);
+    for (const table of tables) this.#judgeRows(table, migrations, dropped);
     const insertedCount = tables.reduce((sum, { tally }) => sum + tally.inserted, 0);
     // Strata itself restarts the sequences of shards.
     const sequences = terms.shardTallies ? [] : await findSetSequences(sides, comparison, insertedCount);
@@ -93,7 +104,8 @@ export class DataSteps {
       if (isRestarted) this.warnings.push({ kind: 'unverified', message });
       else this.#notes.push(message);
     }
-    for (const { name } of migrations) {
+    if (migrations.length === 0 || (await this.#areAllEmpty(ours))) return;
+    for (const name of migrations) {
       const message = `migration ${name} is not run, and only its schema changes apply: check that it has no data step`;
       this.warnings.push({ kind: 'unverified', message });
     }
@@ -151,7 +163,9 @@ export class DataSteps {
       const problem = 'the source replaced this table with a new one, and the merge cannot compute its rows';
       return this.#add(ours, [{ ...subject, problem, unless: "the target's rows should stay, with plain casts" }], []);
     }
-    const evidence = { ...table, base, ours, sides, terms, attributes: this.#attributes, isBase: comparison.isBase };
+    const isUsed = isOnlyApplication(writersIn(this.#writers, theirs.schema, theirs.name));
+    const steps = isUsed ? { ...table, tally: { ...table.tally, columns: new Map() }, touchedCount: 0 } : table;
+    const evidence = { ...steps, base, ours, sides, terms, attributes: this.#attributes, isBase: comparison.isBase };
     const [found, doubts]: [Unproven[], string[]] = [[], []];
     for (const column of theirs.columns) {
       const verdict = await judgeColumn(evidence, column);
@@ -161,7 +175,7 @@ export class DataSteps {
       else found.push({ ...subject, column: column.name, ...verdict });
     }
     const isRetyped = base.columns.some(({ name, type }) => (columnOf(theirs, name)?.type ?? type) !== type);
-    if (comparison.isBase && !terms.shardTallies && !isRetyped && found.length + doubts.length === 0) {
+    if (comparison.isBase && !terms.shardTallies && !isRetyped && !isUsed && found.length + doubts.length === 0) {
       doubts.push(...(await findEmptied(sides.base, base, theirs)));
     }
     await this.#add(ours, found, doubts);
@@ -200,7 +214,7 @@ export class DataSteps {
   }
 
   /** Decides whether the table's changed rows may be a data step, or are test data. */
-  async #judgeRows(table: SourceTable, migrations: readonly Migration[], dropped: readonly string[]): Promise<void> {
+  #judgeRows(table: SourceTable, migrations: readonly string[], dropped: readonly string[]): void {
     const { theirs } = table;
     // An update that leaves masked values as they are can change real ones.
     const tally = { ...table.tally, updated: table.tally.updated + table.touchedCount };
@@ -212,10 +226,11 @@ export class DataSteps {
       unless: 'none of these changes belongs in the target',
     };
     const changes = `the source changed rows (${describe(tally)})`;
-    if (dropped.length > 0 && inserted + updated > 0) {
+    const { isMigrated, mayPrepare } = writersIn(this.#writers, theirs.schema, theirs.name);
+    if (dropped.length > 0 && inserted + updated > 0 && (isMigrated || mayPrepare)) {
       const problem = `${changes}, possibly with values from ${dropped.join(', ')}, which the merge would drop`;
       this.#found.push({ ...subject, problem: problem + (migrations.length > 0 ? ` in ${namesOf(migrations)}` : '') });
-    } else if (migrations.length > 0 && !(await this.#isInsertedAfter({ ...table, tally }, migrations))) {
+    } else if (migrations.length > 0 && isMigrated) {
       const problem = `${changes}, and the merge would record ${namesOf(migrations)} without these changes`;
       this.#found.push({ ...subject, problem });
     } else {
@@ -223,13 +238,12 @@ export class DataSteps {
     }
   }
 
-  /** Only inserts can be dated. A later update hides an earlier one, and a deleted row leaves no trace. */
-  async #isInsertedAfter({ tally, pair }: SourceTable, migrations: readonly Migration[]): Promise<boolean> {
-    const { sides, terms } = this.#context;
-    const recorded = migrations.flatMap(({ xid }) => xid ?? []);
-    if (tally.updated + tally.deleted > 0 || recorded.length < migrations.length || terms.shardTallies) return false;
-    const writers = await writersOf(sides, pair);
-    return writers.length > 0 && terms.committedAfter(recorded, writers);
+  /** Returns true if the target has no rows on which a data step could act. */
+  async #areAllEmpty(tables: TablesByName): Promise<boolean> {
+    for (const table of tables.values()) {
+      if (toolTableOf(table) === undefined && !(await this.#isEmpty(table, false))) return false;
+    }
+    return !this.#context.terms.hasUnseenRows;
   }
 
   /** Adds findings about the existing rows of a table of the target. */
@@ -256,14 +270,19 @@ export class DataSteps {
   }
 }
 
+function isWritten({ base, theirs, tally, touchedCount }: SourceTable): boolean {
+  const isReplaced = base !== undefined && !hasOldFile(base, theirs);
+  return isReplaced || tally.inserted + tally.updated + tally.deleted + touchedCount > 0;
+}
+
 function describe({ inserted, updated, deleted }: RowTally): string {
   if (updated + deleted >= CHANGES_MAX) return `at least ${CHANGES_MAX}`;
   const counts = Object.entries({ inserted, updated, deleted });
   return counts.flatMap(([verb, count]) => (count === 0 ? [] : `${count} ${verb}`)).join(', ');
 }
 
-function namesOf(migrations: readonly Migration[]): string {
-  return `migration${migrations.length === 1 ? '' : 's'} ${migrations.map(({ name }) => name).join(', ')}`;
+function namesOf(migrations: readonly string[]): string {
+  return `migration${migrations.length === 1 ? '' : 's'} ${migrations.join(', ')}`;
 }
 
 function keyOf({ schema, name }: Pick<Table, 'schema' | 'name'>): string {

@@ -7,17 +7,11 @@ import type { MergeRole } from '../core/user-privileges.ts';
 import { toolTableOf } from '../rows/migration-tools.ts';
 import type { SourceTable } from './source-tables.ts';
 
-export interface Migration {
-  readonly name: string;
-  /** The source's transaction that recorded the migration. Absent if the source reverted the migration. */
-  readonly xid?: string;
-}
-
 export async function newMigrations(
   sides: MergedSides,
   tables: Pick<SourceTable, 'base' | 'theirs' | 'ours'>,
   role: MergeRole | undefined,
-): Promise<Migration[]> {
+): Promise<string[]> {
   const tool = toolTableOf(tables.theirs)!;
   const column = tool.isCurrentVersion ? 'version' : tool.migration;
   if (column === undefined) return [];
@@ -32,11 +26,11 @@ export async function newMigrations(
         ? 'NOT dirty'
         : 'true';
   const version = has('checksum') ? 'checksum' : 'NULL';
-  const read = async (client: Client, table: Table | undefined): Promise<Map<string, Migration>> => {
+  const read = async (client: Client, table: Table | undefined): Promise<Map<string, string>> => {
     if (table === undefined || toolTableOf(table) !== tool) return new Map();
-    const text = `SELECT ${name}, xmin, ${version} FROM ${ownRows(table)} WHERE ${isDone} ORDER BY 1`;
+    const text = `SELECT ${name}, ${version} FROM ${ownRows(table)} WHERE ${isDone} ORDER BY 1`;
     const rows = await readCells(client, text);
-    return new Map(rows.map(([name, xid, checksum]) => [`${name} ${checksum}`, { name: name!, xid: xid! }]));
+    return new Map(rows.map(([name, checksum]) => [`${name} ${checksum}`, name!]));
   };
   const [base, theirs] = await Promise.all([read(sides.base, tables.base), read(sides.theirs, tables.theirs)]);
   if (tables.ours !== undefined) await role?.actAsOwnerOf(tables.ours);
@@ -46,5 +40,5 @@ export async function newMigrations(
   // Alembic and golang-migrate replace the previous version with the new one.
   if (applied.length > 0 && (tool.isCurrentVersion || has('version_num'))) return applied;
   const reverted = [...base].filter(([key]) => !theirs.has(key) && ours.has(key));
-  return [...applied, ...reverted.map(([, each]) => ({ name: `${each.name} (reverted)` }))];
+  return [...applied, ...reverted.map(([, name]) => `${name} (reverted)`)];
 }

@@ -104,7 +104,7 @@ export function hasPart({ parts }: Table, { schema, name }: Table['parts'][numbe
 }
 
 /** Returns the IDs of the source's transactions that wrote rows of the table, or none if there are too many to list. */
-export async function writersOf({ base, theirs }: MergedSides, { before, after }: TablePair): Promise<string[]> {
+async function writersOf({ base, theirs }: MergedSides, { before, after }: TablePair): Promise<string[]> {
   const read = async (client: Client, side: Side): Promise<string[]> => {
     const rows = await versionsOf(side);
     const text = `SELECT DISTINCT xmin::text FROM (${rows}) AS t LIMIT ${WRITERS_MAX}`;

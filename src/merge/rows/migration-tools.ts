@@ -64,6 +64,10 @@ export function toolTableOf({ schema, name, columns, key }: TableShape): ToolTab
   );
 }
 
+export function recordsMigrations(tool: ToolTable | undefined): boolean {
+  return tool?.migration !== undefined || tool?.isCurrentVersion === true;
+}
+
 function by(...columns: readonly string[]): ToolTable['identity'] {
   return (row) => columns.map((name) => row[name]!);
 }

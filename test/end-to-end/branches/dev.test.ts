@@ -54,6 +54,29 @@ describe('strata dev', { skip: noGit }, () => {
     assert.match((await dev(ada)).branch.name, /^dev\/ada\/detached:my shop-\w{8}$/);
   });
 
+  test('a branch connects as the role that the repository names, which also runs its script', async () => {
+    await platform.cli(['branches', 'create', 'owned', '--parent', 'staging']);
+    await platform.psql('CREATE ROLE app LOGIN', (await platform.cli(['connection-string', 'owned'])).stdout.trim());
+    using ina = await logIn(platform, 'ina');
+    ina.write('strata.json', '{ "base": "owned", "role": "app" }');
+    await dev(ina);
+    assert.equal(await platform.psql('SELECT session_user', ina.url()), 'app');
+    ina.write('up.sql', 'SELECT');
+    const created = await ina.strata(
+      'merge-requests',
+      'create',
+      'dev/ina/main',
+      '--title',
+      'x',
+      '--script',
+      'up.sql',
+      '-o',
+      'json',
+    );
+    assert.match(created.stdout, /"role_name": ?"app"/);
+    await assert.rejects(dev(ina, '--role', 'nobody'), /role "?nobody"? does not exist/);
+  });
+
   test('people who share a key get different databases, and a sandbox key keeps its limits', async () => {
     const { key } = await platform.cliJson<{ key: string }>([
       ...['api-keys', 'create', 'shared', '--sandbox', 'staging', '--branch-ttl', '1d'],

@@ -23,9 +23,17 @@ async function request(name: string, ...transactions: string[]): Promise<number>
   return (JSON.parse(created) as { number: number }).number;
 }
 
-test('test rows after a migration are no conflict, and strict mode needs a confirmation of the migration', async () => {
+test('the rows of an application are no conflict, and only a migration without its script needs a confirmation', async () => {
   const migration = `ALTER TABLE orders ADD gift bool; INSERT INTO schema_migrations VALUES ('1')`;
-  const number = await request('plain', migration, 'INSERT INTO orders (gift) VALUES (true)');
+  const use = `INSERT INTO orders (gift) VALUES (true); UPDATE orders SET gift = true WHERE id < 4;
+    DELETE FROM orders WHERE id = 5`;
+  const number = await request('plain', `UPDATE users SET plan = 'free'`, migration, use);
+  writeFileSync(`${shop.rulesPath}.sql`, migration);
+  await shop.cli(`merge-requests update ${number} --script ${shop.rulesPath}.sql`);
+  const scripted = JSON.parse(await shop.cli(`merge-requests review ${number} -o json`)) as ReviewAnswer;
+  assert.deepEqual([scripted.warnings, scripted.needs_confirmation], [[], undefined]);
+  assert.match(scripted.notes.join(), /the application changed .*public.orders/);
+  await shop.cli(`merge-requests update ${number} --no-script`);
   const review = JSON.parse(await shop.cli(`merge-requests review ${number} -o json`)) as ReviewAnswer;
   assert.deepEqual([review.conflicts, review.needs_confirmation], [[], true]);
   const approve = `merge-requests approve ${number} --review ${review.review_id}`;

@@ -101,11 +101,14 @@ test('for a followed target, the result is the approved script, and its rules wa
   await agent.call('request_merge', { ...asked, script: 'SELECT' });
   const maskingRules = rulesOf('shop', { label: { constant: 'x' } });
   await agent.call('request_merge', { ...asked, script: SCRIPT, maskingRules });
+  assert.match(await cli('merge-requests', 'show', '1', '--sql'), /^-- NOT APPROVED: merge request 1 is open/);
   assert.match(await approve('1'), /Approved. Apply this script/);
   await cli('branches', 'refresh', 'safe');
 
-  assert.equal(await cli('merge-requests', 'show', '1', '--sql'), SCRIPT);
-  await source.sql(SCRIPT);
+  const approved = await cli('merge-requests', 'show', '1', '--sql');
+  assert.match(approved, /^-- Approved in merge request 1.\nSET ROLE /);
+  assert(approved.endsWith(SCRIPT));
+  await source.sql(approved);
   await new FollowedProject(platform, follow).applied(await source.sql('SELECT pg_current_wal_lsn()'));
   await cli('branches', 'refresh', 'safe');
   assert.equal(await psql('safe', 'SELECT label FROM people'), 'x');

@@ -1,6 +1,7 @@
 /** Tests merging the changes of a schema-only branch into the branch that it was copied from. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
+import type { MergeAnswer } from '../../../src/api/v2/merges.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { MergedBranches } from './merged-branches.ts';
 
@@ -38,7 +39,10 @@ test("a schema-only branch merges its schema changes and its migration tool's ta
     ['unproven users.age', 'unproven users.', 'unproven notes.'],
   );
   const resolve = Object.fromEntries(conflicts.map(({ id }) => [id, { take: 'theirs' } as const]));
-  const merged = await branches.merge('bare', { resolve });
+  const unconfirmed = await branches.ask('bare', { resolve });
+  assert.match(JSON.stringify(unconfirmed.body), /"name":"confirm_unverified".*migration 6 is not run/);
+  assert.equal(await branches.run('main', 'SELECT version FROM schema_migrations'), '5');
+  const merged = (await branches.ask('bare', { resolve }, { confirm_unverified: true })).body as MergeAnswer;
   assert.deepEqual(merged.conflicts, []);
   assert.match(merged.notes.join('\n'), /schema-only branch or has masked data, so its rows are not merged/);
   const state = `SELECT id, full_name, age, pg_typeof(age), plan, city FROM users ORDER BY id;

@@ -1,6 +1,7 @@
 /** Tests the review and the approval of merge requests that carry a script. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { MergeAnswer } from '../../../src/api/v2/merges.ts';
 import { Requests } from './requests.ts';
 import { ScriptRequest } from './scripts.ts';
@@ -57,6 +58,24 @@ test('a script runs as the chosen role, and commits where Postgres requires it',
   assert.equal(await request.approve(await request.review()), 'merged');
   assert.equal(await psql(`SELECT string_agg(id || size::text, ' ' ORDER BY id) FROM shop.items`), '1m 2s');
   assert.equal(await psql(`SELECT tableowner FROM pg_tables WHERE tablename = 'items'`), 'app');
+});
+
+test('a concurrent index build outlasts the lock timeout, which applies again after it', async () => {
+  const index = 'CREATE INDEX CONCURRENTLY by_n ON t (n)';
+  const sql = `${index}; UPDATE t SET n = 0 WHERE current_setting('lock_timeout') = '0'`;
+  const request = await ScriptRequest.create(requests, 'indexed', index, sql);
+  const review = await request.review();
+  const holder = await requests.platform.connect();
+  await holder.query('BEGIN; UPDATE t SET n = 42');
+  const approval = request.approve(review, 100);
+  const waited = `SELECT FROM pg_locks WHERE waitstart < clock_timestamp() - interval '1 s'`;
+  const release = async (): Promise<void> => {
+    while ((await holder.query(waited)).rowCount === 0) await sleep(100);
+    await holder.query('COMMIT');
+  };
+  await Promise.race([approval, release()]).finally(() => holder.end());
+  assert.equal(await approval, 'merged');
+  assert.equal(await psql(`SELECT indisvalid, n FROM pg_index, t WHERE indexrelid = 'by_n'::regclass`), 't|42');
 });
 
 test('a script cannot lift the lock timeout, and its review stays valid if nothing ran', async () => {

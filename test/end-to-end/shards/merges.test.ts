@@ -23,7 +23,7 @@ async function merge(
   source: string,
   options: object = {},
 ): Promise<MergeAnswer & { message?: string }> {
-  const body = { merge: { source_branch_id: twins.id(project, source), ...options } };
+  const body = { merge: { source_branch_id: twins.id(project, source), ...options }, confirm_unverified: true };
   return (await twins.platform.api('POST', `${twins.path(project, 'main')}/merge`, body)).body as MergeAnswer;
 }
 

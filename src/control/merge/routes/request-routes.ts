@@ -90,8 +90,11 @@ export function registerMergeRequests(api: ApiScope): void {
     if (row.script !== null) {
       const result = await reviewScript(control, row, { ...options, resolver }, signal);
       const answer = { ...scriptAnswer(control, result), rehearsal: result.report };
-      const about = { kind: 'unverified', db_name: shown.merge_request.script!.db_name } as const;
-      const warnings = result.unverified.map((message) => ({ ...about, message }));
+      const { db_name } = shown.merge_request.script!;
+      const warnings = [
+        ...result.unverified.map((message) => ({ kind: 'unverified' as const, db_name, message })),
+        ...result.unusable.map((message) => ({ kind: 'access' as const, db_name, message })),
+      ];
       return { ...answer, ...shown, ...result.approvable, notes: [...result.notes, ...onRules], warnings };
     }
     const { merge, approvable } = await reviewRequest(control, row, options, resolver);

@@ -8,7 +8,7 @@ import { formatTimestampMs } from '../../core/timestamps.ts';
 import { type MergeRequestRow, proposalOf } from '../request-records.ts';
 import { runOf, scriptOf, type ScriptRun, statementsOf } from '../scripts/script-records.ts';
 import type { Rehearsed } from '../scripts/script-rehearsal.ts';
-import { withTransactions } from '../scripts/script-text.ts';
+import { outsideScript } from '../scripts/outside-script.ts';
 import type { Metadata } from '../../metadata/metadata.ts';
 import * as shapes from '../../routes/shapes.ts';
 
@@ -46,10 +46,11 @@ export function scriptAnswer(
 
 function textOf(metadata: Metadata, row: MergeRequestRow, run?: ScriptRun): Pick<RequestScript, 'sql' | 'statements'> {
   const { appliedCount = 0, pending } = run ?? {};
-  const [text, { steps }] = [metadata.byId('merge_attachments', row.id)!.script_sql!, scriptOf(row)!];
+  const [text, { steps, ...summary }] = [metadata.byId('merge_attachments', row.id)!.script_sql!, scriptOf(row)!];
+  const statements = statementsOf(metadata, row);
   return {
-    sql: steps === undefined ? text : withTransactions(text, steps),
-    statements: statementsOf(metadata, row).map(({ number, line, sql }) => ({
+    sql: steps === undefined ? text : outsideScript(statements, { ...summary, steps }),
+    statements: statements.map(({ number, line, sql }) => ({
       ...{ number, line, sql: sql.slice(0, BEGINNING_LENGTH_MAX).toWellFormed() },
       status: number <= appliedCount ? 'applied' : number <= (pending?.last ?? 0) ? 'interrupted' : 'pending',
     })),

@@ -1,52 +1,104 @@
-/** Finds the tables whose rows the source has changed and a script does not. No row of the source is ever merged. */
+/** Finds the data steps of the source that a script lacks. No row of the source is ever merged. */
+import { isOnlyApplication, type RowWriters, writersIn } from '../../../api/merge/rowless.ts';
 import { countRows } from '../../../api/v2/client-helpers.ts';
-import type { RowDifference, TableDifference } from '../../../api/v2/diffs.ts';
-import { toolTableOf } from '../../../merge/rows/migration-tools.ts';
+import type { ObjectDifference, TableDifference } from '../../../api/v2/diffs.ts';
+import { recordsMigrations, toolTableOf } from '../../../merge/rows/migration-tools.ts';
+
+/** What the source has changed in one database. */
+export interface SourceChanges {
+  readonly tables: readonly TableDifference[];
+  readonly objects: readonly ObjectDifference[];
+  readonly writers: RowWriters;
+}
 
 export interface UnmatchedRows {
   /** The migrations that the target's migration tool would run again. */
   readonly unrecorded: string[];
-  readonly notes: string[];
+  readonly missing: string[];
+  /** The tables whose changed rows are the application's. */
+  readonly used: string[];
 }
 
-export function matchRows(requested: RowDifference, made: RowDifference): UnmatchedRows {
-  const found: UnmatchedRows = { unrecorded: [], notes: [] };
-  for (const { name: database, tables } of requested.databases) {
-    const written = made.databases.find(({ name }) => name === database)?.tables ?? [];
-    for (const table of tables.filter((each) => countRows(each) > 0)) {
-      const name = `${table.schema_name}.${table.name}`;
-      const same = written.find((each) => each.schema_name === table.schema_name && each.name === table.name);
-      const migrations = migrationsIn(table);
-      if (migrations.length > (same?.inserted_rows ?? 0)) {
-        found.unrecorded.push(
-          `the source records ${migrations.join(', ')} in ${name}, but the script does not, so the migration tool ` +
-            'would repeat it: add the INSERT for that table to the script',
-        );
-      } else if (same === undefined || countRows(same) === 0) {
-        found.notes.push(`the source has changed rows of ${name}, but the script changes none; they are not merged`);
-      } else {
-        const updated = updatedColumns(same);
-        const missed = updatedColumns(table).filter((column) => !updated.includes(column));
-        if (missed.length === 0) continue;
-        found.notes.push(`the source has updated ${missed.join(', ')} in ${name}: check that the script does so too`);
-      }
+export interface ScriptChanges {
+  readonly tables: readonly TableDifference[];
+  /** A diff cannot tell a backfill from a default, but the commits can. */
+  readonly writes: RowWriters | undefined;
+}
+
+export function matchRows(source: SourceChanges, script: ScriptChanges): UnmatchedRows {
+  const found: UnmatchedRows = { unrecorded: [], missing: [], used: [] };
+  for (const table of source.tables.filter((each) => countRows(each) > 0)) {
+    const name = nameOf(table);
+    const same = script.tables.find((each) => nameOf(each) === name && countRows(each) > 0);
+    const migrations = migrationsIn(table);
+    if (migrations.length > (same?.inserted_rows ?? 0)) {
+      found.unrecorded.push(
+        `the source records ${migrations.join(', ')} in ${name}, but the script does not, so the migration tool ` +
+          'would repeat it: add the INSERT for that table to the script',
+      );
+      continue;
     }
+    // A tool fills its other tables, such as Django's permissions, at its next run.
+    const tool = toolOf(table);
+    if (tool !== undefined && !recordsMigrations(tool)) continue;
+    const writers = writersIn(source.writers, table.schema_name, table.name);
+    const wrote = script.writes?.get(name);
+    if (writers.isMigrated && same === undefined && wrote === undefined) {
+      found.missing.push(`the source's migration has changed rows of ${name}, but the script changes none`);
+      continue;
+    }
+    const lacking = (['inserted', 'updated', 'deleted'] as const).filter((verb) => writers[verb] && !wrote?.[verb]);
+    if (lacking.length > 0 && script.writes !== undefined && tool === undefined) {
+      found.missing.push(`the source's migration has ${lacking.join(' and ')} rows of ${name}, but the script has not`);
+      continue;
+    }
+    const isStep = (column: string, count: number): boolean => {
+      if (isOnlyApplication(writers)) return false;
+      if (writers.isMigrated && !writers.hasOtherUpdates) return true;
+      // The application has updated rows too, so only a column that the source has defined shows a step.
+      const change = source.objects.find((each) => isColumn(each, table, column))?.change;
+      return change === 'changed' || (change !== undefined && (count > 1 || writers.isMigrated === true));
+    };
+    const updated = updatedColumns(same);
+    const missed = [...updatedColumns(table)].flatMap(([column, count]) =>
+      !updated.has(column) && isStep(column, count) ? column : [],
+    );
+    if (missed.length > 0) {
+      found.missing.push(`the source has updated ${missed.join(', ')} in ${name}: check that the script does so too`);
+    } else if (same === undefined) found.used.push(name);
   }
   return found;
 }
 
-/** Knows only the listed rows. */
-function updatedColumns({ rows }: TableDifference): string[] {
-  const names = rows.flatMap(({ before, after }) =>
-    before && after ? Object.keys(after).filter((name) => before[name] !== after[name]) : [],
-  );
-  return [...new Set(names)];
+export function historiesIn(tables: readonly TableDifference[]): string[] {
+  return tables.filter((table) => recordsMigrations(toolOf(table))).map(nameOf);
 }
 
-function migrationsIn({ schema_name: schema, name, key, rows }: TableDifference): string[] {
-  const inserted = rows.flatMap(({ change, after }) => (change === 'insert' ? [after!] : []));
-  const columns = Object.keys(inserted[0] ?? {}).map((column) => ({ name: column }));
-  const tool = toolTableOf({ schema, name, key, columns });
+function isColumn(object: ObjectDifference, table: TableDifference, column: string): boolean {
+  const { kind, schema_name: schema, on, name } = object;
+  return kind === 'column' && schema === table.schema_name && on?.name === table.name && name === column;
+}
+
+/** Counts the updates of each column. Knows only the listed rows. */
+function updatedColumns(table: TableDifference | undefined): Map<string, number> {
+  const names = (table?.rows ?? []).flatMap(({ before, after }) =>
+    before && after ? Object.keys(after).filter((name) => before[name] !== after[name]) : [],
+  );
+  return new Map([...Map.groupBy(names, (name) => name)].map(([name, all]) => [name, all.length]));
+}
+
+function migrationsIn(table: TableDifference): string[] {
+  const inserted = table.rows.flatMap(({ change, after }) => (change === 'insert' ? [after!] : []));
+  const tool = toolOf(table);
   const column = tool?.isCurrentVersion ? tool.columns[0] : tool?.migration;
   return column === undefined ? [] : [...new Set(inserted.map((row) => String(row[column])))];
+}
+
+function toolOf({ schema_name: schema, name, key, rows }: TableDifference) {
+  const columns = Object.keys(rows[0]?.after ?? rows[0]?.before ?? {}).map((column) => ({ name: column }));
+  return toolTableOf({ schema, name, key, columns });
+}
+
+function nameOf({ schema_name: schema, name }: TableDifference): string {
+  return `${schema}.${name}`;
 }

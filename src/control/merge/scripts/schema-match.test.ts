@@ -42,3 +42,25 @@ test('a script that drops and adds a column which the source has renamed gets a 
   assert.match(match(renamed, replaced, []).notes.join(), /column public.t.years by a rename, but the script creates/);
   assert.deepEqual(match(renamed, renamed, []), { problems: [], notes: [] });
 });
+
+test('a new column type gets a warning only if it can need a conversion that the script does not state', () => {
+  for (const [from, to, sql, count] of [
+    ['integer', 'bigint', 'ALTER TABLE "t" ALTER COLUMN "c" TYPE bigint', 0],
+    ['numeric(8,2)', 'numeric(12,2)', 'ALTER TABLE "t" ALTER COLUMN "c" SET DATA TYPE DECIMAL(12,2)', 0],
+    ['character varying(9)', 'uuid', 'ALTER TABLE "t" ALTER COLUMN "c" TYPE uuid USING "c"::uuid', 0],
+    ['integer', 'numeric(9,2)', 'alter table t alter C type numeric(9, 2) using c / 100.0', 0],
+    ['numeric(8,2)', 'bigint', 'ALTER TABLE t ALTER c TYPE bigint, ALTER d TYPE bigint USING d * 100', 1],
+    ['timestamp without time zone', 'timestamp with time zone', 'ALTER TABLE "t" ALTER COLUMN "c" TYPE timestamptz', 1],
+  ] as const) {
+    const column = {
+      kind: 'column',
+      name: 'c',
+      change: 'changed',
+      before: { type: from },
+      after: { type: to },
+    } as const;
+    const changes = [{ name: 'db', notes: [], objects: [column] }];
+    const { notes } = matchSchemas({ requested: changes, made: changes, remaining: [], statements: [{ sql }] });
+    assert.equal(notes.length, count, sql);
+  }
+});

@@ -5,6 +5,7 @@
  */
 import type { DatabaseObjects, ObjectDifference } from '../../../api/v2/diffs.ts';
 import { stableDefinition } from '../../../merge/diff/same-definition.ts';
+import { isWidened } from '../../../merge/rows/altered/retyped-columns.ts';
 
 export interface SchemaChanges {
   /** From the merge base to the source. */
@@ -15,11 +16,14 @@ export interface SchemaChanges {
   readonly remaining: readonly DatabaseObjects[];
   /** Whether a part of the script had already run before `made`. */
   readonly isContinued?: boolean;
+  readonly statements?: readonly { readonly sql: string }[];
 }
 
 type Change = ObjectDifference & { readonly database: string };
 
 const VERBS = { added: 'adds', removed: 'drops', changed: 'changes', renamed: 'renames another object to' } as const;
+/** Postgres has no record of a USING clause, so the text is the only sign. */
+const CONVERSION = /(?:"([^"]+)"|(\w+))\s+(?:set\s+data\s+)?type\s(?:[^,(]|\([^)]*\))*?\busing\b/gi;
 const VALUE_LENGTH_MAX = 200;
 
 export function matchSchemas(changes: SchemaChanges): { readonly problems: string[]; readonly notes: string[] } {
@@ -28,7 +32,7 @@ export function matchSchemas(changes: SchemaChanges): { readonly problems: strin
   const notes: string[] = [];
   for (const [key, wanted] of requested) {
     const [actual, left] = [made.get(key), remaining.get(key)];
-    if (actual !== undefined && isRetyped(wanted)) {
+    if (actual !== undefined && mayLackConversion(wanted, changes.statements)) {
       notes.push(`${nameOf(wanted)} gets another type: check that the script converts its values as the source did`);
     }
     if (actual !== undefined && includes(actual, wanted)) {
@@ -64,10 +68,18 @@ export function matchSchemas(changes: SchemaChanges): { readonly problems: strin
   };
 }
 
-function isRetyped({ kind, before, after }: Change): boolean {
-  const types = [before?.['type'], after?.['type']];
-  if (kind !== 'column' || !types.every((type) => typeof type === 'string')) return false;
-  return types[0] !== types[1] && !types.every((type) => /^(?:text|character varying)(?:\(\d+\))?$/.test(type));
+/** Returns true if a column gets a type that can need a conversion, and if the script states none. */
+function mayLackConversion(
+  { kind, name, before, after }: Change,
+  statements: SchemaChanges['statements'] = [],
+): boolean {
+  const [was, is] = [before?.['type'], after?.['type']];
+  if (kind !== 'column' || typeof was !== 'string' || typeof is !== 'string') return false;
+  const [bareWas, bareIs] = [was, is].map((type) => type.replace(/\(.*\)/, '').replace('character varying', 'text'));
+  if (bareWas === bareIs || isWidened(was, is)) return false;
+  return !statements.some(({ sql }) =>
+    [...sql.matchAll(CONVERSION)].some(([, quoted, plain]) => (quoted ?? plain!.toLowerCase()) === name),
+  );
 }
 
 /** Returns true if `whole` does to its object all that `part` does. */

@@ -21,6 +21,7 @@ export interface ScriptSummary {
   readonly statementCount: number;
   /** The steps of the rehearsal, once the script is approved for an outside server. */
   readonly steps?: readonly ScriptStep[];
+  readonly lockTimeoutMs?: number | undefined;
 }
 
 /** Stored as JSON in `merge_requests.script_run`. */
@@ -56,12 +57,13 @@ export function partialRunOf(request: MergeRequestRow): ScriptRun | undefined {
 }
 
 export function statementsOf(metadata: Metadata, { id }: MergeRequestRow): ScriptStatement[] {
-  return splitScript(metadata.byId('merge_attachments', id)!.script_sql!);
+  return splitScript(metadata.byId('merge_attachments', id)!.script_sql!, true);
 }
 
 export function jobOf(metadata: Metadata, request: MergeRequestRow): Omit<ScriptJob, 'steps' | 'lockTimeoutMs'> {
   const { database, role } = scriptOf(request)!;
-  return { id: jobIdOf(request), database, role, statements: statementsOf(metadata, request) };
+  const statements = splitScript(metadata.byId('merge_attachments', request.id)!.script_sql!);
+  return { id: jobIdOf(request), database, role, statements };
 }
 
 /** Updates the journal. Once a statement may have taken effect, no earlier review describes what is left to run. */
@@ -77,10 +79,10 @@ export function updateRun(metadata: Metadata, id: string, change: Partial<Script
 export function markApproved(
   metadata: Metadata,
   request: MergeRequestRow,
-  steps: readonly ScriptStep[],
+  approved: Pick<ScriptSummary, 'steps' | 'lockTimeoutMs'>,
   nowMs: number,
 ) {
-  const [{ id }, script] = [request, JSON.stringify({ ...scriptOf(request), steps })];
+  const [{ id }, script] = [request, JSON.stringify({ ...scriptOf(request), ...approved })];
   metadata.transaction(() => {
     if (!changeStatus(metadata, id, 'merging', { status: 'approved', closed_at: nowMs })) return;
     metadata.run(db.updateTable('merge_requests').set({ script }).where('id', '=', id), id);

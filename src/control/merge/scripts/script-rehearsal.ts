@@ -4,7 +4,7 @@
  * included, is only returned. It is never thrown, because the audit log stores errors.
  */
 import type { RehearsedScript, ScriptJob, ScriptStep } from '../../../api/scripts/script-runner.ts';
-import type { RowDifference } from '../../../api/v2/diffs.ts';
+import type { DatabaseObjects, RowDifference } from '../../../api/v2/diffs.ts';
 import { DEFAULT_LOCK_TIMEOUT_MS, type ScriptRehearsal } from '../../../api/v2/rehearsal/scripts.ts';
 import { toStrataError } from '../../../base/errors.ts';
 import { formatLsn, type Lsn } from '../../../postgres/lsn.ts';
@@ -16,8 +16,10 @@ import type { PointOfBranch } from '../../history/past-branches.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
 import { findBase } from '../merge-base.ts';
 import type { MergeParts } from '../merge-parts.ts';
+import { readRowWriters, readScriptWrites } from '../row-writers.ts';
+import { outsideRoleOf } from './outside-script.ts';
 import { findLostState, findUnloggedUse } from './rehearsal-gaps.ts';
-import { matchRows } from './row-match.ts';
+import { historiesIn, matchRows, type UnmatchedRows } from './row-match.ts';
 import { matchSchemas } from './schema-match.ts';
 import { planSteps } from './script-text.ts';
 
@@ -46,8 +48,9 @@ export interface RehearsalAsked extends MergedPair {
 export interface Rehearsed {
   readonly report: ScriptRehearsal;
   readonly notes: readonly string[];
-  /** Where the script may do less than the source did. In strict mode, the reviewer must confirm these. */
+  /** Where the script may do less than the source did. The reviewer must confirm these. */
   readonly unverified: readonly string[];
+  readonly unusable: readonly string[];
   readonly digests: readonly string[];
   readonly baseLsn: string;
   readonly sourceLsn: Lsn;
@@ -79,7 +82,7 @@ export async function rehearse(parts: MergeParts, asked: RehearsalAsked): Promis
       return {
         report: { ...found, steps, recording: outcome.recording },
         notes: [...notes, ...(asked.isContinued ? outcome.invalidIndexes.map(noteOnInvalid) : [])],
-        ...{ unverified, digests: outcome.digests, lsn: copy.ancestor_lsn },
+        ...{ unverified, unusable: outcome.unusable ?? [], digests: outcome.digests, lsn: copy.ancestor_lsn },
         ...{ baseLsn: requested.schema.base_lsn, sourceLsn: requested.lsn },
       };
     });
@@ -94,7 +97,14 @@ async function readRequested(parts: MergeParts, { source, branch, job }: Rehears
   const points = { base, changed };
   const schema = await compareObjects(parts, source.project_id, points, undefined);
   const shown = { ...COMPARED, shownRows: COMPARED_ROWS };
-  return { lsn, point: changed, schema, rows: await readRowDifference(parts, source.project_id, points, shown) };
+  const rows = await readRowDifference(parts, source.project_id, points, shown);
+  const databases = [];
+  for (const { name: database, tables } of rows.databases.filter((each) => each.tables.length > 0)) {
+    const writers = await readRowWriters(parts, { source, base, database }, historiesIn(tables));
+    const objects = schema.databases.find(({ name }) => name === database)?.objects ?? [];
+    databases.push({ database, tables, objects, writers });
+  }
+  return { lsn, point: changed, schema, databases };
 }
 
 async function judge(
@@ -111,9 +121,17 @@ async function judge(
   }
   const result = await readResult(parts, asked, requested.point, copy).catch(toStrataError);
   if (result instanceof Error) return { problems: [`could not compare the result: ${result.message}`], notes: [] };
-  const { made, remaining, rows } = result;
-  const objects = matchSchemas({ requested: requested.schema.databases, made, remaining, isContinued });
-  const { unrecorded, notes } = matchRows(requested.rows, rows);
+  const { made, remaining, rows, writes } = result;
+  const { statements, role } = job;
+  const objects = matchSchemas({ requested: requested.schema.databases, made, remaining, isContinued, statements });
+  const matches = requested.databases.map((source) =>
+    matchRows(source, {
+      tables: rows.databases.find(({ name }) => name === source.database)?.tables ?? [],
+      writes: source.database === job.database ? writes : undefined,
+    }),
+  );
+  const all = (field: keyof UnmatchedRows): string[] => matches.flatMap((each) => each[field]);
+  const [unrecorded, missing, used] = [all('unrecorded'), all('missing'), all('used')];
   // The team may apply the migration to an outside server with its tool, which then records it.
   const needsRecord = branch.follow_method === null;
   const more = objects.problems.length - PROBLEMS_LISTED_MAX;
@@ -123,12 +141,23 @@ async function judge(
       ...(more > 0 ? [`${more} more objects differ`] : []),
       ...(needsRecord && !isContinued ? unrecorded : []),
     ],
-    notes: needsRecord ? [] : unrecorded,
+    notes: [
+      ...(needsRecord ? [] : unrecorded),
+      ...(used.length > 0
+        ? [`the rows that the application changed in the source are not merged: ${used.join(', ')}`]
+        : []),
+    ],
     unverified: [
       ...objects.notes,
-      ...(isContinued ? [] : notes),
+      ...(isContinued ? [] : missing),
       ...(isEdited
-        ? [...unrecorded, ...notes].map((note) => `not counting the statements that have run, ${note}`)
+        ? [...unrecorded, ...missing].map((note) => `not counting the statements that have run, ${note}`)
+        : []),
+      ...(!needsRecord && outsideRoleOf(role) === undefined && made.some(addsOwnedObject)
+        ? [
+            `the outside server has no role ${role}, so the role that applies the script will own its new objects: ` +
+              'run the migration and attach the script as a role of that server (--role)',
+          ]
         : []),
       ...findLostState(job.statements.slice(0, skippedCount)),
       ...findUnloggedUse(job.statements.slice(skippedCount), unloggedTables),
@@ -136,6 +165,10 @@ async function judge(
     schema: { base_lsn: rows.base_lsn, lsn: rows.lsn, knows_renames: true, databases: made },
     rows: withFirstRows(rows, asked.shownRows),
   };
+}
+
+function addsOwnedObject({ objects }: DatabaseObjects): boolean {
+  return objects.some(({ change, after }) => change === 'added' && after?.['owner'] !== undefined);
 }
 
 function withFirstRows(difference: RowDifference, count: number): RowDifference {
@@ -153,12 +186,15 @@ async function readResult(parts: MergeParts, asked: RehearsalAsked, source: Poin
   const at = (timelineId: string, lsn: Lsn) =>
     ({ branchId, timelineId, lsn: formatLsn(lsn), isWritten: true }) as const;
   const base = at(copy.ancestor_timeline_id, copy.ancestor_lsn);
-  const changed = at(copy.timeline_id, await storage.headLsn(copy.timeline_id));
+  const toLsn = await storage.headLsn(copy.timeline_id);
+  const changed = at(copy.timeline_id, toLsn);
+  const range = { timelineId: copy.timeline_id, fromLsn: copy.ancestor_lsn, toLsn, database: asked.job.database };
   return withComparedBranches(parts, projectId, { base, changed }, async (compared) => {
     const { baseEndpointId: before, theirEndpointId: after } = compared.sides;
     const { shownRows, signal } = asked;
     return {
       rows: await collectRows(compared, { ...COMPARED, shownRows: Math.max(shownRows, COMPARED_ROWS), signal }),
+      writes: await readScriptWrites(parts, range),
       made: await merger.compareObjects(before, after, { database: undefined, origin: 'either' }),
       remaining: await parts.pastBranches.withCompute(projectId, source, (id) =>
         merger.compareObjects(id, after, { database: undefined, origin: undefined }),

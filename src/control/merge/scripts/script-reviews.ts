@@ -101,7 +101,12 @@ export async function approveScript(
     const reason = await findVoidReason(parts, request, review);
     if (reason !== undefined) throw new StrataError('conflict', `${reason}, so nothing ran: review the request again`);
   };
-  const approve = () => check().then(() => markApproved(metadata, request, review.steps, now()));
+  const approve = async (): Promise<void> => {
+    await check();
+    // Throws if the script is no longer acceptable.
+    jobOf(metadata, request);
+    markApproved(metadata, request, { steps: review.steps, lockTimeoutMs: options.lock_timeout_ms }, now());
+  };
   const apply = async (running: Job): Promise<void> => {
     await check();
     operationId = running.id;

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { normalizeScript, planSteps, splitScript, type StepBreaks, withTransactions } from './script-text.ts';
+import { normalizeScript, planSteps, splitScript, type StepBreaks } from './script-text.ts';
 
 const SCRIPT = String.raw`\restrict key
 \set ON_ERROR_STOP on
@@ -62,10 +62,30 @@ test('statements share a transaction unless the script or Postgres requires othe
   assert.equal(stepsOf('BEGIN; CALL p(); COMMIT', new Map([[2, 'standalone']])), '1-3');
 });
 
-test('a script for psql states the transactions of its rehearsal', () => {
-  const text = 'LOCK t -- first\n; COPY t FROM stdin;\n1\n\\.\nVACUUM t; BEGIN; SELECT; COMMIT';
-  assert.equal(
-    withTransactions(text, planSteps(splitScript(text), new Map([[3, 'standalone']]))),
-    'BEGIN;\nLOCK t -- first\n;\nCOPY t FROM stdin;\n1\n\\.\nCOMMIT;\nVACUUM t;\nBEGIN;\nSELECT;\nCOMMIT;\n',
-  );
+test('a down section is rejected in the form of each tool, and ordinary comments are not', () => {
+  const script = (comment: string) => `UPDATE t SET a = 1;\n${comment}\nUPDATE t SET a = 0`;
+  for (const marker of [
+    ...['-- migrate:down transaction:false', '-- +migrate Down notransaction', '-- +micrate Down', '-- !Downs'],
+    ...['---- create above / drop below ----', '-- //@UNDO', '--//@UNDO', '-- Down', '--- Down Migration ---'],
+    ...['/* DOWN */', '/*\n * Roll back\n */', '-- ==== ROLLBACK ====', '-- down.sql --', '-- name: down', '-- [undo]'],
+    ...['-- Down: restore the kinds', '-- Running downgrade b -> a', '-- Revert shop:kinds from pg', '-- Downgrade'],
+  ]) {
+    assert.throws(() => splitScript(script(marker)), /line [23] of the script begins the reverse migration/, marker);
+    assert.equal(splitScript(script(marker), true).length, 2);
+  }
+  for (const comment of [
+    ...['-- Round prices down', '-- Undo the typo of migration 7', '--rollback UPDATE t SET a = 2;', '-- migrate:up'],
+    ...['-- Downloads', '-- DropForeignKey', '-- Add field down to vote', '-- Rollback: see the runbook', '--'],
+  ]) {
+    assert.equal(splitScript(script(comment)).length, 2, comment);
+  }
+  assert.equal(splitScript('-- migrate:up\nSELECT;\n-- migrate:down\n').length, 1);
+});
+
+test('only the concurrent statements of indexes are exempt from the lock timeout', () => {
+  const exempt = `CREATE UNIQUE INDEX CONCURRENTLY ON t (a); DROP INDEX CONCURRENTLY i; REINDEX TABLE CONCURRENTLY t;
+    REINDEX (VERBOSE, CONCURRENTLY) INDEX i`;
+  assert(splitScript(exempt).every(({ isConcurrent }) => isConcurrent));
+  const blocking = 'CREATE INDEX ON t (a); REINDEX (CONCURRENTLY false) TABLE t; VACUUM FULL t';
+  assert(splitScript(blocking).every(({ isConcurrent }) => !isConcurrent));
 });

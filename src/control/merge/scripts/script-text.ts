@@ -4,13 +4,12 @@ import { SCRIPT_BYTES_MAX } from '../../../api/v2/rehearsal/scripts.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { formatBytes } from '../../../base/format.ts';
 import { skipBlanks, StatementScanner } from '../../../postgres/statement-scanner.ts';
+import { isDownMarker } from './down-sections.ts';
 
 /** The meta-commands of psql that affect no database. */
 const IGNORED_COMMAND = /^\\(?:restrict|unrestrict|echo|timing|set\s+ON_ERROR_STOP)(?:\s[^\\]*)?$/;
-/** The comments with which goose, dbmate, sql-migrate and node-pg-migrate begin the reverse migration. */
-const DOWN_SECTION = /^--[ \t]*(?:\+goose down|migrate:down|\+migrate down|down migration[ \t]*$)/im;
 /** What Django's sqlmigrate prints in place of Python code. */
-const NOT_SQL = /^-- .*OPERATION (?:THAT )?CANNOT BE WRITTEN AS SQL/m;
+const NOT_SQL = /^-- .*OPERATION (?:THAT )?CANNOT BE WRITTEN AS SQL/;
 
 /** These patterns match the result of `wordsOf`. A rehearsal finds the standalone statements that they miss. */
 const KINDS: readonly (readonly [ScriptStatement['kind'], RegExp])[] = [
@@ -19,6 +18,7 @@ const KINDS: readonly (readonly [ScriptStatement['kind'], RegExp])[] = [
   ['standalone', /^(?:vacuum|(?:create (?:unique )?index|drop index|reindex \w+) concurrently) /],
   ['setting', /^(?:reset|set(?! (?:local|transaction|constraints) )) /],
 ];
+const CONCURRENT = /^(?:create (?:unique )?index|drop index|reindex(?: .*)?) concurrently (?!false |off |0 )/;
 const SET_CONFIG = /^select\s+(?:pg_catalog\.)?set_config\s*\((?:\s*'[^']*'\s*,){2}\s*false\s*\)$/i;
 const OTHER_ENDING = /^(?:commit|end|abort|prepare transaction|rollback(?! (?:work |transaction )?to )) /;
 const WORD = /[\w$]+|"[^"]*"|[^]/y;
@@ -31,8 +31,11 @@ export function normalizeScript(text: string): string {
   return /(?<!\r)\n/.test(script) ? script : script.replaceAll('\r\n', '\n');
 }
 
-/** Throws `bad-request`, with the line, for a script that cannot run as it is written. */
-export function splitScript(text: string): ScriptStatement[] {
+/**
+ * Throws `bad-request`, with the line, for a script that cannot run as it is written. A stored script that is only
+ * shown may have a down section, because an earlier release may have accepted it.
+ */
+export function splitScript(text: string, isOnlyShown = false): ScriptStatement[] {
   const sizeBytes = Buffer.byteLength(text);
   if (sizeBytes > SCRIPT_BYTES_MAX) {
     const sizes = `${formatBytes(sizeBytes)}, and the limit is ${formatBytes(SCRIPT_BYTES_MAX)}`;
@@ -42,9 +45,15 @@ export function splitScript(text: string): ScriptStatement[] {
   const unreadable = text.search(/[\0\uFFFD\p{Surrogate}]/u);
   if (unreadable >= 0) reject(lineAt(unreadable), 'is not valid UTF-8: save the file as UTF-8');
   const statements: ScriptStatement[] = [];
+  let downLine: number | undefined;
   for (let at = 0; at < text.length;) {
     const start = skipComments(text, at);
-    checkComments(text.slice(at, start), (index) => lineAt(at + index));
+    for (const { 0: comment, index } of text.slice(at, start).matchAll(/.+/g)) {
+      if (NOT_SQL.test(comment)) {
+        reject(lineAt(at + index), 'marks a step that is missing: replace the comment with SQL for that step');
+      }
+      if (!isOnlyShown && isDownMarker(comment)) downLine ??= lineAt(at + index);
+    }
     const line = lineAt(start);
     if (text[start] === '\\' && IGNORED_COMMAND.test(text.slice(start, endOfLine(text, start)))) {
       at = endOfLine(text, start);
@@ -62,10 +71,17 @@ export function splitScript(text: string): ScriptStatement[] {
     }
     at = stop.at + 1;
     if (!scanner.hasText) continue;
+    if (downLine !== undefined) {
+      reject(downLine, 'begins the reverse migration, which would run too: remove that section');
+    }
     const sql = text.slice(start, stop.at).trimEnd();
     const copy = readsStdin(sql) ? copyDataAt(text, at, sql, line) : undefined;
     const kind = kindOf(sql, line);
-    statements.push({ number: statements.length + 1, line, sql, kind, ...(copy && { copyData: copy.data }) });
+    statements.push({
+      ...{ number: statements.length + 1, line, sql, kind },
+      ...(copy && { copyData: copy.data }),
+      ...(CONCURRENT.test(wordsOf(sql, 2 * WORDS_MAX)) && { isConcurrent: true }),
+    });
     at = copy?.end ?? at;
   }
   if (statements.length === 0) throw new StrataError('bad-request', 'the script has no statement: check the file');
@@ -93,21 +109,6 @@ export function planSteps(statements: readonly ScriptStatement[], breaks: StepBr
   return steps;
 }
 
-/** Returns a script with which psql commits in the given steps. Only if it needs no other BEGIN is it unchanged. */
-export function withTransactions(text: string, steps: readonly ScriptStep[]): string {
-  const statements = splitScript(text);
-  const isImplicit = ({ kind, first }: ScriptStep) => kind === 'transaction' && statements[first - 1]!.kind !== 'begin';
-  if (!steps.some(isImplicit)) return text;
-  const print = ({ sql, copyData }: ScriptStatement): string =>
-    `${sql}${/--.*$/.test(sql) ? '\n' : ''};\n${copyData === undefined ? '' : `${copyData}\\.\n`}`;
-  return steps
-    .map((step) => {
-      const body = statements.slice(step.first - 1, step.last).map(print);
-      return (isImplicit(step) ? ['BEGIN;\n', ...body, 'COMMIT;\n'] : body).join('');
-    })
-    .join('');
-}
-
 function kindOf(sql: string, line: number): ScriptStatement['kind'] {
   const words = wordsOf(sql, WORDS_MAX);
   const kind = SET_CONFIG.test(sql) ? 'setting' : KINDS.find(([, pattern]) => pattern.test(words))?.[0];
@@ -126,12 +127,6 @@ function checkTransactions(statements: readonly ScriptStatement[]): void {
     if (kind === 'commit') beginLine = undefined;
   }
   if (beginLine !== undefined) reject(beginLine, 'begins a transaction that does not end: add COMMIT');
-}
-
-function checkComments(comments: string, lineAt: (index: number) => number): void {
-  const [down, notSql] = [comments.search(DOWN_SECTION), comments.search(NOT_SQL)];
-  if (down >= 0) reject(lineAt(down), 'begins the reverse migration, which would run too: remove that section');
-  if (notSql >= 0) reject(lineAt(notSql), 'marks a step that is missing: replace the comment with SQL for that step');
 }
 
 function readsStdin(sql: string): boolean {

@@ -3,15 +3,16 @@
  * rows of each commit in the requested tables, in constant memory per commit. A second pass reads only the writes of
  * the selected commits, in all tables.
  */
-import type {
-  Commit,
-  CommitList,
-  CommitListRequest,
-  FilteredRange,
-  SummarizedCommit,
-  TableCounts,
-  WriteCount,
-  WriteCountRequest,
+import {
+  COMMIT_ITEMS_MAX,
+  type Commit,
+  type CommitList,
+  type CommitListRequest,
+  type FilteredRange,
+  type SummarizedCommit,
+  type TableCounts,
+  type WriteCount,
+  type WriteCountRequest,
 } from '../../../api/history/commits.ts';
 import { joinRanges, type Range } from '../../../base/ranges.ts';
 import type { CatalogHistory, DatabaseTest } from './catalog-history.ts';
@@ -50,8 +51,6 @@ const COUNTED: Readonly<Partial<Record<TupleChange, Counted>>> = {
 const SPARE_COMMITS = 16;
 /** A window of up to this many commits needs no first pass. */
 const SUMMARIZED_MAX = 1100;
-/** The most tables, and the most schema changes, that are listed for one commit. */
-const ITEMS_MAX = 50;
 
 export async function listCommits(scan: HistoryScan, request: CommitListRequest): Promise<CommitList> {
   const { database, table, order, limit, rowsMin } = request;
@@ -194,11 +193,11 @@ async function summarize(search: Search, selected: ReadonlySet<number> | undefin
         xid: window.xids[commit]!,
         database: shared.rowAt(PG_DATABASE, objects[0]?.database ?? catalogs.database.db, commit)?.name ?? '',
         rowCount: counted.reduce((sum, [oid, each]) => sum + (oids?.has(oid) === false ? 0 : sizeOf(each)), 0),
-        tables: tables.slice(0, ITEMS_MAX),
+        tables: tables.slice(0, COMMIT_ITEMS_MAX),
         schemaChanges: objects
-          .slice(0, ITEMS_MAX)
+          .slice(0, COMMIT_ITEMS_MAX)
           .map(({ action, kind, name, formerName }) => ({ action, kind, name, formerName })),
-        omittedCount: Math.max(0, tables.length - ITEMS_MAX) + Math.max(0, objects.length - ITEMS_MAX),
+        omittedCount: Math.max(0, tables.length - COMMIT_ITEMS_MAX) + Math.max(0, objects.length - COMMIT_ITEMS_MAX),
       });
     }
   }
