@@ -26,7 +26,7 @@ export function dumpSchema(compute: Compute, database: string, signal?: AbortSig
   return runPgDump({
     program: BUNDLED,
     options: ['--schema-only', '--restrict-key=schema', '--no-subscriptions'],
-    session: { database, open: () => compute.openSession(database), environment: {} },
+    session: { database, open: () => compute.openSession(database), environment: {}, editQuery: limitingLockWaits },
     ...(signal && { signal }),
   });
 }
@@ -51,6 +51,11 @@ export async function readSchema(compute: Compute, database: string, signal?: Ab
   for await (const chunk of dumpSchema(compute, database, signal)) chunks.push(chunk);
   const text = (await redact(chunks)).toString().replace(RESTRICT, '');
   return text.endsWith(UNRESTRICT) ? text.slice(0, -UNRESTRICT.length) : text;
+}
+
+/** pg_dump turns off the lock timeout, but a prepared transaction can hold a lock forever. */
+function limitingLockWaits(sql: string): string {
+  return sql === 'SET lock_timeout = 0' ? `SET lock_timeout = '20s'` : sql;
 }
 
 /**

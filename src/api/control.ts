@@ -432,6 +432,8 @@ export interface ComputeSpec {
    * databases and have committed in only some of them (postgres/joint-commit.ts).
    */
   readonly undoesJointCommits?: true;
+  /** Present for an internal copy that rolls back users' prepared transactions. Their locks would never be released. */
+  readonly rollsBackPrepared?: true;
   /**
    * Present if no client will connect to this compute. Prewarming its cache is then skipped
    * (compute/pgdata/warm-pages.ts).

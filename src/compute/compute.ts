@@ -40,7 +40,8 @@ import type { TimelineIdentity } from '../api/safekeeper.ts';
 import { ownTurn } from '../base/concurrency/own-turn.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import { hasChanged, within, withTimeLimit } from '../base/time-limit.ts';
-import { endJointCommits } from '../postgres/joint-commit.ts';
+import { COMMIT_PREFIX } from '../api/shards/layout.ts';
+import { endJointCommits, rollBackPrepared } from '../postgres/joint-commit.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { moveSequences } from '../postgres/sequence-steps.ts';
 import { ADMIN_DATABASE, type AdminAddress, applyCatalog, replacePasswords } from './admin/admin.ts';
@@ -433,7 +434,10 @@ export class Compute extends BaseCompute {
 
   async #endJointCommits(): Promise<void> {
     const isUndone = this.spec.undoesJointCommits === true;
-    await endJointCommits(await this.sessions.shared(), (database) => this.openSession(database), isUndone);
+    const [client, open] = [await this.sessions.shared(), (database: string) => this.openSession(database)];
+    await endJointCommits(client, open, isUndone);
+    // The home shard decides the router's transactions.
+    if (this.spec.rollsBackPrepared) await rollBackPrepared(client, open, this.spec.shard && COMMIT_PREFIX);
   }
 
   async moveSequences(steps: number): Promise<void> {

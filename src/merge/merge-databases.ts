@@ -192,7 +192,8 @@ async function tryMerge(
       throw new StrataError('disk-full', `${error.message}. ${error.hint ?? ''}`.trim(), { cause: error });
     }
     if (!LOCK_FAILURES.has((error as DatabaseError).code ?? '')) throw error;
-    const message = 'other sessions hold locks that the merge needs, so nothing was merged: try again';
+    const message =
+      'other sessions or prepared transactions hold locks that the merge needs, so nothing was merged: try again';
     throw new StrataError('unavailable', message, { cause: error });
   } finally {
     await Promise.all(

@@ -100,12 +100,20 @@ export async function endJointCommits(
   const { rows } = await client.query<{ name: string; database: string; xid: string }>(PREPARED, [isUndone]);
   for (const { name, database, xid } of rows) {
     const verb = !isUndone && (await isCommitted(client, xid)) ? 'COMMIT' : 'ROLLBACK';
-    const there = await open(database);
-    try {
-      await endPrepared(there, `${verb} PREPARED ${literal(name)}`);
-    } finally {
-      await there.end();
-    }
+    await endIn(await open(database), `${verb} PREPARED ${literal(name)}`);
+  }
+}
+
+/** Rolls back all prepared transactions, except those whose names begin with `keptPrefix`. */
+export async function rollBackPrepared(
+  client: Client,
+  open: (database: string) => Promise<Client>,
+  keptPrefix?: string,
+): Promise<void> {
+  const { rows } = await client.query<{ name: string; database: string }>(PREPARED, [true]);
+  for (const { name, database } of rows) {
+    if (keptPrefix !== undefined && name.startsWith(keptPrefix)) continue;
+    await endIn(await open(database), `ROLLBACK PREPARED ${literal(name)}`);
   }
 }
 
@@ -122,6 +130,11 @@ export async function isCommitted(client: Client, xid: string): Promise<boolean>
 
 export async function readXid(client: Client): Promise<string> {
   return (await client.query<{ xid: string }>('SELECT pg_catalog.pg_current_xact_id()::text AS xid')).rows[0]!.xid;
+}
+
+/** Ends a prepared transaction, and then the session. */
+function endIn(session: Client, statement: string): Promise<void> {
+  return endPrepared(session, statement).finally(() => session.end());
 }
 
 async function endPrepared(client: Client, statement: string): Promise<void> {

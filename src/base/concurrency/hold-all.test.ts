@@ -32,3 +32,11 @@ test('holdAll skips the work and releases what it holds if a resource cannot be 
   );
   assert.deepEqual(seen, ['a asks', 'a lets go after no room']);
 });
+
+test("a holder's explanation replaces the failure of the work", async () => {
+  const plain = (use: (held: number) => Promise<never>) => use(1);
+  const explaining = (use: (held: number) => Promise<never>) =>
+    use(2).catch((cause: unknown) => Promise.reject(new Error('it was stopped', { cause })));
+  const failing = () => Promise.reject(new Error('connection lost'));
+  await assert.rejects(holdAll([plain, explaining], failing), /it was stopped/);
+});

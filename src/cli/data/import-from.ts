@@ -8,6 +8,7 @@
 import { once } from 'node:events';
 import type { Client } from 'pg';
 import { clientJobs } from '../../api/client/client-jobs.ts';
+import { eventOf } from '../../api/jobs/interruptions.ts';
 import { Job } from '../../api/jobs/job.ts';
 import { withClient } from '../projects/connect.ts';
 import { type CliContext, openPlatform } from '../client/context.ts';
@@ -186,7 +187,8 @@ async function cleanUpFailedImport(
   { project, isNew }: Target,
   error: unknown,
 ): Promise<CliError> {
-  const what = toStrataError(error).message;
+  const { message: reason } = toStrataError(error);
+  const what = eventOf(reason) ?? reason;
   const failure = (advice: string): CliError => new CliError(`${what}${advice}`, 1, { cause: error });
   if (!isNew) {
     const isUntouched = error instanceof CliError && error.message.includes('--into-nonempty');

@@ -13,6 +13,7 @@
  * whenever the metadata behind them changes, and before each step and the commit, because a key also expires.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import { withOutcome } from '../../api/jobs/interruptions.ts';
 import { Job, JobCancelled, type JobRefs, type JobRunner } from '../../api/jobs/job.ts';
 import { JOB_KINDS, type JobKind, type OperationAction, traitsOf } from '../../api/jobs/job-kinds.ts';
 import { isPausable, pauseForTest } from '../../base/process/test-pause.ts';
@@ -130,7 +131,7 @@ export class Operations implements JobRunner {
         if (isPausable) await this.#pause(id, 'end');
       } catch (thrown) {
         // Interrupted work fails with arbitrary errors, such as a lost connection.
-        const error = toStrataError(thrown instanceof JobCancelled ? thrown : (job.signal.reason ?? thrown));
+        let error = toStrataError(thrown instanceof JobCancelled ? thrown : (job.signal.reason ?? thrown));
         const delayMs = outcome.retry && errorTable[error.code].retry ? RETRY_DELAYS_MS[attempt] : undefined;
         if (delayMs !== undefined) {
           if (await this.#waitToRetry(id, error, delayMs)) continue;
@@ -140,6 +141,8 @@ export class Operations implements JobRunner {
         }
         // Release the locks even if the metadata cannot be written.
         this.locks.release(id);
+        const kind = this.#metadata.byId('operations', id)?.kind;
+        if (kind) error = withOutcome(error, kind, job.isCommitted);
         this.#metadata.transaction(() => {
           this.fail(id, error.message);
           outcome.onFailed?.(error);

@@ -147,6 +147,7 @@ export class ComputeSpecs {
       ...(branch.ids_apart > branch.ids_ahead ? { sequenceSteps: branch.ids_apart - branch.ids_ahead } : {}),
       ...(isPastCopy(metadata, branch) ? { hasNoClients: true } : {}),
       ...(this.#beforeCommits.has(branch.id) ? { undoesJointCommits: true } : {}),
+      ...(!keepsPrepared(homeOf(metadata, branch) ?? branch) && { rollsBackPrepared: true }),
       ...(catalog && { catalog }),
       ...(catalog && catalog.isPasswordsOnly === undefined && this.#adoption(project, branch)),
     };
@@ -227,6 +228,11 @@ export class ComputeSpecs {
     const owner = { name: row.role_name, scramVerifier: row.scram_verifier };
     return { adoption: { owner, ...sourceStateOf(this.#context, branch) } };
   }
+}
+
+/** An upgrade and a fast-forward must find the prepared transactions of their copies, because they reject them. */
+function keepsPrepared({ kind, holder }: Pick<BranchRow, 'kind' | 'holder'>): boolean {
+  return kind === 'temporary' ? holder === 'upgrade' || holder === 'fast_forward' : kind !== 'schema_source';
 }
 
 function isTuned(metadata: Metadata, branch: BranchRow): boolean {

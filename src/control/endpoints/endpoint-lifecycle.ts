@@ -31,6 +31,7 @@ import type { CatalogObserver } from './catalog-observer.ts';
 import type { Catalog } from './catalog.ts';
 import { refuseDisabled } from './client-endpoint.ts';
 import type { ComputeNodes } from './compute-nodes.ts';
+import { ComputeStops } from './compute-stops.ts';
 import type { ComputeSpecs } from './compute-specs.ts';
 import { type EndpointRecords, refsOf } from './endpoint-records.ts';
 import { inheritHotPages } from './hot-pages.ts';
@@ -103,6 +104,7 @@ export class EndpointLifecycle {
    * suspend request removes the entry.
    */
   readonly #starting = new Map<string, PendingStart>();
+  readonly #stops = new ComputeStops();
   readonly #entering = new EnteringClients();
   readonly #heldGateways = new Map<string, HeldGateway>();
   readonly #queueLimit = new QueueLimit('wakes');
@@ -400,6 +402,7 @@ export class EndpointLifecycle {
   /** Kills the compute and deletes its files. The caller must delete the endpoint's row. */
   destroyCompute(endpointId: string): Promise<void> {
     this.#starting.delete(endpointId);
+    this.#stops.note(endpointId, 'command');
     const killed = this.#locks.run(endpointId, () => this.#context.computes.kill(endpointId, true));
     return killed.then(() => this.shardStarts.forget(endpointId));
   }
@@ -408,7 +411,7 @@ export class EndpointLifecycle {
   withCompute<T>(branch: BranchRow, use: (endpoint: EndpointRow) => Promise<T>): Promise<T> {
     return this.temporary.withWriter(branch, async (endpoint) => {
       const admission = await this.admit(endpoint.id);
-      return use(endpoint).finally(() => admission.settled());
+      return this.#stops.explaining(branch, endpoint.id, () => use(endpoint)).finally(() => admission.settled());
     });
   }
 
@@ -417,7 +420,7 @@ export class EndpointLifecycle {
     return this.temporary.withWriter(branch, async (endpoint) => {
       const admission = await this.admit(endpoint.id, signal);
       admission.keepAwake?.();
-      return use(endpoint).finally(() => admission.settled());
+      return this.#stops.explaining(branch, endpoint.id, () => use(endpoint)).finally(() => admission.settled());
     });
   }
 
@@ -719,6 +722,7 @@ export class EndpointLifecycle {
       // client can connect and change them now.
       if (endpoint?.type === 'read_write') await this.#observer.refresh(endpoint.branch_id);
       const nextJob = endpoint !== undefined && wakesForJobs(endpoint) ? await this.#readNextJob(endpoint) : {};
+      this.#stops.note(endpointId, 'command');
       await computes.suspend(endpointId);
       return nextJob;
     };
@@ -751,6 +755,7 @@ export class EndpointLifecycle {
   #onExit(endpointId: string, reason: string): void {
     if (this.#isClosed) return;
     this.#context.log.warn({ endpointId, reason }, 'compute exited unexpectedly; the next connection restarts it');
+    this.#stops.note(endpointId, 'exit');
     this.hangs.noteExit(endpointId, reason);
     if (!reason.startsWith(MEMORY_REASON)) this.wakes.noteInterruption(endpointId);
     try {

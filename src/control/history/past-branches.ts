@@ -86,9 +86,10 @@ export class PastBranches {
     // removed from a child branch for a change to merge.
     const hasNoSecrets =
       (!isWritten || point.hidesSecrets === true) && hasSeparateBranches(context.metadata, projectId);
-    const keepsFollowState = point.purpose === 'mask' || point.purpose === 'source_commits';
+    // These copies keep the state of a follow, or their prepared transactions (endpoints/compute-specs.ts).
+    const startsDifferently = ['mask', 'source_commits', 'fast_forward'].includes(point.purpose ?? 'read');
     // A branch that was written is never reused for reads, because a rollback does not undo sequence increments.
-    const variant = [isBeforeMerge, isWritten, hasNoSecrets, keepsFollowState && point.purpose].join();
+    const variant = [isBeforeMerge, isWritten, hasNoSecrets, startsDifferently && point.purpose].join();
     using scope = branches.temporary.scope(point.purpose ?? 'read');
     const cached = await this.#take(scope, projectId, point, variant);
     const branch = cached ?? (await this.#create(scope, projectId, point));

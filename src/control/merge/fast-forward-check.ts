@@ -7,6 +7,7 @@ import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import type { FastForwardRecord } from '../branches/merge-records.ts';
 import { areSeparate } from '../endpoints/isolation.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
+import type { Purpose } from '../metadata/kinds/branch-kinds.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import type { History } from './merge-base.ts';
 import type { MergeParts } from './merge-parts.ts';
@@ -67,9 +68,11 @@ export async function inspect(parts: MergeParts, plan: Plan): Promise<Inspection
     const reason = `${branch.name} would lose its stored passwords for other servers (in ${databases})`;
     throw refusalOf(plan, reason, 'merge without a fast-forward');
   }
-  const inventoryAt = (point: BranchPoint) =>
-    parts.pastBranches.withCompute(branch.project_id, pointOf(branch, point), (id) => computeAdmin.inventory(id));
-  const [before, incoming] = [await inventoryAt(origin), await inventoryAt(contents)];
+  const inventoryAt = (point: BranchPoint, purpose: Purpose) =>
+    parts.pastBranches.withCompute(branch.project_id, { ...pointOf(branch, point), purpose }, (id) =>
+      computeAdmin.inventory(id),
+    );
+  const [before, incoming] = [await inventoryAt(origin, 'read'), await inventoryAt(contents, 'fast_forward')];
   rejectObstacles(plan, before, own, incoming);
   return { head, own, incoming };
 }

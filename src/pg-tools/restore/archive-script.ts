@@ -21,7 +21,7 @@ export interface LargeObject {
 /** The kinds of archive entries that configure the session. They are emitted before all others. */
 export const SESSION_KINDS = new Set(['ENCODING', 'STDSTRINGS', 'SEARCHPATH']);
 const SESSION_SETTINGS =
-  'SET lock_timeout = 0;\nSET check_function_bodies = false;\nSET xmloption = content;\n' +
+  'SET check_function_bodies = false;\nSET xmloption = content;\n' +
   'SET client_min_messages = warning;\nSET row_security = off;\n';
 /** The write mode flag of `lo_open()`. */
 const INV_WRITE = 0x20000;

@@ -43,13 +43,14 @@ type OnTable = (name: string, tableCount: number) => void;
  * such as `1.234,50` means a different amount in another locale.
  */
 const SETTINGS = `SET default_transaction_read_only = off; SET idle_session_timeout = 0; SET statement_timeout = 0;
-  SET lc_monetary = 'C'`;
+  SET lock_timeout = '1min'; SET lc_monetary = 'C'`;
 const NAME = /("(?:[^"]|"")+"|[^\s"]+)/.source;
 /**
  * Matches the dump statements that a restore skips. CREATE and DROP DATABASE are skipped because the target database
- * already exists. SET and RESET SESSION AUTHORIZATION are skipped because they need a superuser.
+ * already exists. SET and RESET SESSION AUTHORIZATION are skipped because they need a superuser. A dump must not
+ * turn off the lock timeout, because a prepared transaction can hold a lock forever.
  */
-const LEFT_OUT = /^(?:(?:CREATE|DROP) DATABASE\s|(?:RE)?SET SESSION AUTHORIZATION\b)/i;
+const LEFT_OUT = /^(?:(?:CREATE|DROP) DATABASE\s|(?:RE)?SET SESSION AUTHORIZATION\b|SET lock_timeout = 0\b)/i;
 const SETS_GRANTOR = new RegExp(`^SET SESSION AUTHORIZATION ${NAME}`);
 /** Matches the statements before which the objects must have their owners. */
 const NEEDS_OWNERS = /^(?:GRANT|REVOKE|ALTER DEFAULT PRIVILEGES|CREATE EVENT TRIGGER|REFRESH) /;

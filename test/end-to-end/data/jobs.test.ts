@@ -14,7 +14,7 @@ import { after, before, test } from 'node:test';
 import { JOB_KINDS, type JobKind, type JobTraits } from '../../../src/api/jobs/job-kinds.ts';
 import { isRunning } from '../../../src/api/v2/client-helpers.ts';
 import type { Operation } from '../../../src/api/v2/operations.ts';
-import { slowIf } from '../../extent.ts';
+import { slow, slowIf } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { dumpOf, type Point, SCENARIOS, SCHEMA, Stage, type Trial } from './job-scenarios.ts';
 
@@ -241,6 +241,63 @@ test('a merge whose target is deleted reports the deletion', async () => {
   await rejected;
 });
 
+for (const [kind, outcome] of [
+  ['merge', /compute of branch .* was stopped by another command, so nothing was merged: merge again/],
+  ['merge_script', /was interrupted, because the compute stopped; nothing was applied/],
+  ['dump_import', /was stopped, or its connection was lost .* remains in the branch/],
+  ['shard_init', /was stopped by another command, so the operation is incomplete: run it again/],
+] as const) {
+  test(`${kind} says what happened when its compute is suspended`, slowIf(kind !== 'merge'), async () => {
+    await using stage = await createStage(`${kind}-suspended`);
+    const trial = kind === 'dump_import' ? { run: () => importUpdate(stage) } : await SCENARIOS[kind].prepare(stage);
+    const client = await platform.connect(await stage.url());
+    stage.defer(() => client.end());
+    await client.query('BEGIN; LOCK items');
+    const rejected = assert.rejects(trial.run(), outcome);
+    const isWaiting = async () => (await client.query('SELECT FROM pg_locks WHERE NOT granted')).rowCount !== 0;
+    await waitUntil(isWaiting, 'the job waits', TIMEOUT_MS);
+    await stage.cli(`endpoints suspend ${stage.name}`);
+    await rejected;
+    assert.equal(await stage.note(), 'old');
+  });
+}
+
+test("a command's import is rejected while another job replaces the branch", async () => {
+  await using stage = await createStage('import-locked');
+  const { id, request } = await pauseAt(await SCENARIOS.fast_forward.prepare(stage), 'fast_forward', 'start');
+  await assert.rejects(importUpdate(stage), new RegExp(`is being fast-forwarded: try again when operation ${id}`));
+  await stage.api('POST', `/operations/${id}/cancel`);
+  rmSync(pauseFile);
+  await request;
+});
+
+for (const kind of ['merge', 'schema_copy', 'mask_copy', 'schema_reset'] as const) {
+  test(`${kind} reads only the committed rows of a source with a prepared lock`, slowIf(kind !== 'merge'), async () => {
+    await using stage = await createStage(`${kind}-prepared`);
+    const trial = await SCENARIOS[kind].prepare(stage);
+    const source = { merge: stage.other, mask_copy: stage.name, schema_copy: 'main', schema_reset: 'main' }[kind];
+    await stage.sql(`BEGIN; TRUNCATE items; PREPARE TRANSACTION '${kind}'`, source);
+    // This fails if the job has ended the transaction of the branch itself.
+    stage.defer(async () => void (await stage.sql(`ROLLBACK PREPARED '${kind}'`, source)));
+    if (kind === 'merge') {
+      const fastForward = stage.cli(`branches merge ${stage.other} --fast-forward`);
+      await assert.rejects(fastForward, /the source has prepared transactions \(merge\)/);
+    }
+    await trial.run();
+    assert.equal(await trial.isDone(), true);
+  });
+}
+
+test('work ends if a prepared transaction never releases a lock in its branch', slow(), async () => {
+  await using stage = await createStage('prepared-target');
+  const trial = await SCENARIOS.merge.prepare(stage);
+  await stage.sql(`BEGIN; TRUNCATE items; PREPARE TRANSACTION 'forgotten'`);
+  const work = [trial.run(), importUpdate(stage), stage.onBranch('GET', 'schema?db_name=stratadb')];
+  await Promise.all(work.map((each) => assert.rejects(each, /prepared transaction/)));
+  await stage.sql(`ROLLBACK PREPARED 'forgotten'`);
+  assert.equal(await stage.note(), 'old');
+});
+
 test('a cancelled merge of several databases leaves no prepared transaction', async () => {
   await using stage = await createStage('joint');
   const inSecond = async (text: string, branch?: string) =>
@@ -288,6 +345,11 @@ async function createStage(name: string): Promise<Stage> {
   stage.defer(() => rmSync(pauseFile, { force: true }));
   await stage.cli(`branches create ${name}`);
   return stage;
+}
+
+function importUpdate(stage: Stage): Promise<unknown> {
+  writeFileSync(`${stage.file}.sql`, dumpOf(`SET lock_timeout = 0;\nUPDATE public.items SET note = 'new'`));
+  return stage.cli(`import --from ${stage.file}.sql --branch ${stage.name} --into-nonempty`);
 }
 
 async function pauseAt(trial: Pick<Trial, 'run'>, kind: JobKind, point: Point) {

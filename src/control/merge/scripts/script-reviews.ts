@@ -3,6 +3,7 @@
  * runs only the script, in the steps of the rehearsal. It is void if the script, the source or the target's schema has
  * changed since. The target's rows may change.
  */
+import { isLostConnection } from '../../../api/jobs/interruptions.ts';
 import type { Job } from '../../../api/jobs/job.ts';
 import type { ScriptStep } from '../../../api/scripts/script-runner.ts';
 import type { ApprovalOptions, ReviewOptions } from '../../../api/v2/merges.ts';
@@ -179,7 +180,8 @@ async function run(
     running.signal.throwIfAborted();
     const { number, message, sqlState } = failure;
     updateRun(metadata, request.id, { failure: { number, message } });
-    const how = sqlState === LOCK_NOT_AVAILABLE ? 'reached the lock timeout' : 'failed';
+    const ended = isLostConnection(message) ? 'was interrupted, because the compute stopped' : 'failed';
+    const how = sqlState === LOCK_NOT_AVAILABLE ? 'reached the lock timeout' : ended;
     throw new StrataError('conflict', `statement ${number} (line ${job.statements[number - 1]!.line}) ${how}`);
   });
 }
