@@ -24,6 +24,8 @@ export interface ComparedTable {
   readonly key: readonly string[];
   /** Identity columns that no UPDATE may set (GENERATED ALWAYS). */
   readonly alwaysGenerated: readonly string[];
+  /** The compared columns whose type differs between the two databases. */
+  readonly retyped?: readonly string[];
   /** True if a foreign key references this table. */
   readonly isReferenced: boolean;
   /** The reason why the whole table was scanned. If absent, only pages changed since the merge base were read. */
@@ -127,8 +129,8 @@ export const COLUMN_RULES = ['greatest', 'least', 'sum', 'coalesce', 'json', 'ou
 export type ColumnRule = (typeof COLUMN_RULES)[number];
 /**
  * All rules for resolving merge conflicts automatically. `COLUMN_RULES` handle a cell that both branches changed.
- * `renumber` and `once` handle rows that both branches inserted: `renumber` in a table whose key comes from a sequence,
- * and `once` in a table without a key.
+ * `renumber` keeps both rows if the branches took the same key from a sequence. `once` makes the identical changes of a
+ * table count as one.
  */
 export const MERGE_RULES = [...COLUMN_RULES, 'renumber', 'once'] as const;
 export type MergeRule = (typeof MERGE_RULES)[number];
@@ -314,6 +316,8 @@ export interface RowMerge {
    * the merge base, which no recorded merge in `earlier` explains.
    */
   readonly isBaseUnsure?: boolean;
+  /** True if the merge base has one side's own changes, which the other side got by a merge and lost by a restore. */
+  readonly hasDiscardedMerge?: boolean;
   /**
    * True if this merge undoes an earlier merge, or reverts commits. The source is then the target's state before them,
    * and the merge base is the target's state after them.

@@ -70,14 +70,10 @@ export const changeTools: Tools = {
     },
     async run({ maxRows: rows = DEFAULT_ROWS, ...input }, caller) {
       const { branch } = await caller.rowsTarget(input);
-      // If the branch was rolled back, compare it with its branch point. The API would otherwise compare it with the
-      // restored checkpoint, and hide the changes made before that.
-      const isRestored = branch.last_reset_at !== undefined && branch.init_source === 'parent-data';
-      const start = isRestored ? { base_lsn: branch.parent_lsn } : {};
       const { databases } = await caller.api.request('GET /projects/:project/branches/:branch/compare_rows', {
         ...branchParams(withBase(branch, input.checkpoint)),
         query: {
-          ...(input.checkpoint === undefined ? start : { base_timestamp: input.checkpoint }),
+          base_timestamp: input.checkpoint,
           ...{ db_name: input.databaseName, table: input.tableName, rows, value_length: VALUE_LENGTH_MAX + 1 },
         },
       });

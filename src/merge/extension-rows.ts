@@ -33,7 +33,8 @@ type Rows = ReadonlyMap<string, { readonly place: string; readonly json: string 
 
 const EXTENSIONS = `SELECT extname, extversion, nspname FROM pg_extension e
   JOIN pg_namespace n ON n.oid = extnamespace ORDER BY e.oid`;
-const NOT_COMPARED = "changes to the extension's own rows are not merged: repeat them in the target branch if needed";
+const NOT_COMPARED = "changes to the extension's own rows cannot be merged";
+const REPEAT = 'resolve with theirs, and repeat any such changes in the target branch';
 
 /**
  * Finds the rows of an extension's tables that a user edited in the merge's source. The session to the merge base must
@@ -58,7 +59,9 @@ export async function findEditedRows(
   for (const table of tables) {
     const compare = async () => edited.push({ table, edits: await editsBetween(base, theirs, table) });
     const error = failure ?? (await attempt(base, compare));
-    if (error !== undefined) conflicts.notes.push(`${table.schema}.${table.name}: ${NOT_COMPARED} (${error.message})`);
+    if (error === undefined) continue;
+    const problem = `${NOT_COMPARED} (${error.message})`;
+    conflicts.doubt({ schema: table.schema, table: table.name, problem, advice: REPEAT });
   }
   await base.query('ROLLBACK TO scripts; RELEASE scripts');
   return edited.filter(({ edits }) => edits.length > 0);

@@ -4,6 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
+import { acceptingDoubts } from './testing/accepted-doubts.test-data.ts';
 import { waitUntil } from '../../test/harness/platform.ts';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';
 import type { ColumnRule, MergeOutcome, MergeRule, RowMerge, Settlement } from '../api/row-comparison.ts';
@@ -24,6 +25,8 @@ interface MergedCase extends Case {
   readonly then: string;
   /** A pattern for the merge notes that the test case expects. If absent, there must be none. */
   readonly note?: RegExp;
+  /** A pattern for the conflicts that must be resolved first, as `kind table.column: message`. */
+  readonly asked?: RegExp;
 }
 
 interface RefusedCase extends Case {
@@ -74,7 +77,73 @@ function bothWays<T>(name: string, migration: string, writes: string, rest: T): 
   };
 }
 
+const HISTORY = 'CREATE TABLE schema_migrations (version text PRIMARY KEY)';
+const THREE = `${COUNTER}, (3, 30)`;
+/** Runs `sql` as a recorded migration, in a transaction of its own. */
+const migrating = (sql: string): string => `COMMIT; BEGIN; ${sql}; INSERT INTO schema_migrations VALUES ('1'); COMMIT`;
+const onBoth = (sql: string) => ({ theirs: sql, ours: sql });
+
 const MERGED: Readonly<Record<string, MergedCase>> = {
+  'equal numbers and rows of a recorded migration count as one': {
+    base: `${SERIAL}; ALTER TABLE t ADD n int DEFAULT 1; ${HISTORY}`,
+    ...onBoth(migrating("UPDATE t SET n = n * 100; INSERT INTO t (a) VALUES ('seed')")),
+    then: '1|old|100\n2|seed|1',
+    note: /both branches ran migration 1/,
+  },
+  'a recorded migration that fills a new column does not hide equal increments in the same rows': {
+    base: `${COUNTER}; ${HISTORY}`,
+    ...onBoth(`UPDATE t SET n = 9 WHERE id = 1; ${migrating('ALTER TABLE t ADD c int; UPDATE t SET c = id')}`),
+    then: '1|9|1\n2|10|2',
+    note: /both branches ran migration 1/,
+    asked: /^update_update t\.n: .*$/,
+  },
+  'the once rule makes equal increments one change': {
+    base: COUNTER,
+    ...onBoth('UPDATE t SET n = n + 1'),
+    rules: { t: 'once' },
+    then: '1|11\n2|11',
+  },
+  'equal changes of a foreign key are one change': {
+    base: `${FAMILY}; INSERT INTO child VALUES (1, 1)`,
+    ...onBoth('UPDATE child SET parent = 2'),
+    sees: 'TABLE child',
+    then: '1|2',
+  },
+  ...bothWays(
+    'fills a column from a cell that the other side updates',
+    'ALTER TABLE t ADD c int; UPDATE t SET c = n + 1',
+    'UPDATE t SET n = 0 WHERE id = 1',
+    {
+      base: THREE,
+      then: '1|0|11\n2|10|11\n3|30|31',
+      asked: /^unproven t\.c: .* filled this column .*$/,
+    },
+  ),
+  "a backfill of most rows misses the target's new row, although the target has deleted an unfilled one": {
+    base: THREE,
+    theirs: 'ALTER TABLE t ADD c int; UPDATE t SET c = n WHERE id < 3',
+    ours: 'DELETE FROM t WHERE id = 3; INSERT INTO t VALUES (4, 4)',
+    then: '1|10|10\n2|10|10\n4|4|',
+    asked: /^unproven t\.c: .*$/,
+  },
+  "a backfill in a table without a key misses the target's new row": {
+    base: COUNTER.replace(' PRIMARY KEY', ''),
+    theirs: 'ALTER TABLE t ADD c int; UPDATE t SET c = n',
+    ours: 'INSERT INTO t VALUES (4, 4)',
+    then: '1|10|10\n2|10|10\n4|4|',
+    asked: /^unproven t\.c: .*$/,
+  },
+  "a recorded migration of an existing column misses the target's new row": {
+    base: `${COUNTER}; ${HISTORY}`,
+    theirs: migrating('UPDATE t SET n = n * 100'),
+    ours: 'INSERT INTO t VALUES (4, 4)',
+    then: '1|1000\n2|1000\n4|4',
+    asked: /^unproven t\.n: .*$/,
+  },
+  'replacing a table in the source is no conflict if the target did not write to it': {
+    theirs: 'ALTER TABLE t RENAME TO t_old; CREATE TABLE t AS TABLE t_old',
+    then: '1|a|b\n2|a|b',
+  },
   ...bothWays(
     'can drop a column while the other side inserts rows that have its default',
     'ALTER TABLE t DROP n',
@@ -113,7 +182,6 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     'UPDATE t SET n = 7 WHERE id = 2',
     {
       then: '1|9.0|x\n2|7.0|b2\n3|3.0|b3\n4|4.0|b4\n5|5.0|b5',
-      note: /t\.n: .* only in a few rows that it also wrote/,
     },
   ),
   ...bothWays(
@@ -122,7 +190,6 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     'UPDATE t SET n = 7 WHERE id = 2',
     {
       then: '2|7|b2\n3|3|b3\n4|4|b4\n5|5|b5\nx|0|',
-      note: /t\.id: .* only in a few rows that it also wrote/,
     },
   ),
   'a row that only the source changed gets the values of the source': {
@@ -138,22 +205,22 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     ours: "UPDATE t SET a = 'x' WHERE id = 1",
     then: '1|x|b\n2|a|b',
   },
-  'equal increments of a counter on both sides are applied once, with a note': {
+  'equal increments of a counter on both sides are a conflict': {
     base: COUNTER,
     theirs: 'UPDATE t SET n = n + 1',
     ours: 'UPDATE t SET n = n + 1 WHERE id = 2',
     then: '1|11\n2|11',
-    note: /^case_\d+\.t\.n: both branches changed the number to the same value in the row with \(id\) = \(2\): .* sum rule/,
+    asked: /^update_update t\.n: both branches changed the number equally: .*$/,
   },
-  'equal increments of money, an interval and a NULL each get a note': {
+  'equal increments of money, an interval and a NULL are conflicts': {
     base: "CREATE TABLE t (id int PRIMARY KEY, m money, i interval, n int); INSERT INTO t VALUES (1, 1, '1 day')",
     theirs: "UPDATE t SET m = m + 1::money, i = i + '1 day', n = COALESCE(n, 0) + 1",
     ours: "UPDATE t SET m = m + 1::money, i = i + '1 day', n = COALESCE(n, 0) + 1",
     sees: 'SELECT m::numeric, i::text, n FROM t',
     then: '2.00|2 days|1',
-    note: /t\.m: .* sum rule.*\n.*t\.i: .* sum rule.*\n.*t\.n: .* sum rule/,
+    asked: /^.*t\.m: .* sum rule.*\n.*t\.i: .* sum rule.*\n.*t\.n: .* sum rule/,
   },
-  'equal increments inside JSON or an array get a note, even with the json rule': {
+  'equal increments inside JSON or an array are conflicts, even with the json rule': {
     base:
       'CREATE TABLE t (id int PRIMARY KEY, a jsonb, b jsonb, c int[], d json); ' +
       `INSERT INTO t VALUES (1, '{"n": [1]}', '{"n": 1}', '{1}', '{"n": 1}')`,
@@ -161,10 +228,10 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     ours: `UPDATE t SET a = '{"n": [2]}', b = '{"n": 2, "y": true}', c[1] = 2, d = '{"n": 1, "x": "text"}'`,
     rules: { 't.b': 'json' },
     sees: 'SELECT b::text FROM t',
-    then: '{"n": 2, "x": true, "y": true}',
-    note: /^.*t\.a: .* inside the value .*\n.*t\.b: .*\n.*t\.c: .*$/,
+    then: '{"n": 2, "x": true}',
+    asked: /^.*t\.a: .* inside the value .*\n.*t\.b: .*\n.*t\.c: .*$/,
   },
-  'equal increments inside an hstore or a composite value get a note': {
+  'equal increments inside an hstore or a composite value are conflicts': {
     base: `CREATE EXTENSION hstore; CREATE TYPE c AS (a text, n int); CREATE TABLE t (id int PRIMARY KEY, h hstore, c c,
       cs c[], other c);
       INSERT INTO t VALUES (1, 'n=>1', '(a,1)', '{"(a,1)"}', '(a1,1)')`,
@@ -172,59 +239,59 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     ours: `UPDATE t SET h = 'n=>2', c.n = 2, cs[1].n = 2, other.a = 'a2'`,
     sees: 'SELECT h, c FROM t',
     then: '"n"=>"2"|(a,2)',
-    note: /^.*t\.h: .* inside the value .*\n.*t\.c: .*\n.*t\.cs: .*$/,
+    asked: /^.*t\.h: .* inside the value .*\n.*t\.c: .*\n.*t\.cs: .*$/,
   },
-  "new target values get a plain cast and a note if the source's USING is undetectable": {
+  "new target values are a conflict if the source's USING is undetectable": {
     base: 'CREATE TABLE t (id int PRIMARY KEY, price numeric, n int); INSERT INTO t VALUES (1, 0, 1)',
     theirs: 'ALTER TABLE t ALTER price TYPE bigint USING price * 100, ALTER n TYPE bigint',
     ours: 'INSERT INTO t VALUES (2, 9.99)',
     then: '1|0|1\n2|10|',
-    note: /^case_\d+\.t\.price: the target branch's new values are converted to bigint with a plain cast: .*$/,
+    asked: /^unproven t\.price: the source branch changed the type to bigint, .*$/,
   },
-  'new source values get a plain cast and a note if the target converted an empty table': {
+  'new source values are a conflict if the target converted an empty table': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, price numeric)',
     theirs: 'INSERT INTO t VALUES (2, 9)',
     ours: 'ALTER TABLE t ALTER price TYPE bigint USING price * 100',
     then: '2|9',
-    note: /^case_\d+\.t\.price: the source branch's new values are converted to bigint with a plain cast: .*$/,
+    asked: /^unproven t\.price: the target branch changed the type to bigint, .*$/,
   },
-  "a backfill in the source does not reach the target's new rows, and gets a note": {
+  "a backfill in the source does not reach the target's new rows, and is a conflict": {
     theirs:
       'ALTER TABLE t ADD c text, ADD d text, ADD e uuid DEFAULT gen_random_uuid(); DELETE FROM t WHERE id = 2; ' +
       'UPDATE t SET c = a',
     ours: 'INSERT INTO t VALUES (3)',
     sees: 'SELECT id, c FROM t ORDER BY id',
     then: '1|a\n3|',
-    note: /^case_\d+\.t\.c: the source branch added and filled this column, .*$/,
+    asked: /^unproven t\.c: the source branch filled this column .*$/,
   },
-  "a backfill in the target does not reach the source's new rows, and gets a note": {
+  "a backfill in the target does not reach the source's new rows, and is a conflict": {
     theirs: 'INSERT INTO t VALUES (3)',
     ours: 'ALTER TABLE t ADD c int DEFAULT 0, ADD d int; UPDATE t SET c = id, d = NULLIF(id, 1)',
     then: '1|a|b|1|\n2|a|b|2|2\n3|||0|',
-    note: /^case_\d+\.t\.c: the target branch added and filled this column, .*$/,
+    asked: /^unproven t\.c: the target branch filled this column .*$/,
   },
-  "a backfill that misses only the source's own new row gets no note": {
+  "a backfill that misses only the source's own new row is no conflict": {
     theirs: 'ALTER TABLE t ADD c text; UPDATE t SET c = a; INSERT INTO t VALUES (3)',
     then: '1|a|b|a\n2|a|b|a\n3|||',
   },
-  "the target's rows stay in a table that the source replaced with a copy, with a note": {
+  "the target's rows stay in a table that the source replaced with a copy, after a conflict": {
     theirs: 'ALTER TABLE t RENAME TO t_old; CREATE TABLE t AS TABLE t_old',
     ours: 'INSERT INTO t VALUES (3)',
     sees: 'SELECT (SELECT count(*) FROM t), count(*) FROM t_old',
     then: '2|3',
-    note: /^case_\d+\.t_old: the source branch renamed this table and created a new t: .*$/,
+    asked: /^unproven t_old: the source branch renamed this table and created a new t, .*$/,
   },
-  "the source's values go to a column that the target replaced with a copy, with a note": {
+  "the source's values go to a column that the target replaced with a copy, after a conflict": {
     theirs: "UPDATE t SET a = 'x' WHERE id = 1",
     ours: 'ALTER TABLE t RENAME a TO a_old; ALTER TABLE t ADD a text; UPDATE t SET a = a_old',
     then: '1|x|b|a\n2|a|b|a',
-    note: /^case_\d+\.t\.a_old: the target branch renamed this column and created a new a: .*$/,
+    asked: /^unproven t\.a_old: the target branch renamed this column and created a new a, .*$/,
   },
-  'replacing a table in the target gets no note if the source did not write to it': {
+  'replacing a table in the target is no conflict if the source did not write to it': {
     ours: 'ALTER TABLE t RENAME TO t_old; CREATE TABLE t AS TABLE t_old',
     then: '1|a|b\n2|a|b',
   },
-  'an ENABLE ALWAYS trigger fires again during the merge, with a note': {
+  'an ENABLE ALWAYS trigger fires again during the merge, after a conflict': {
     base: `CREATE TABLE t (a text); CREATE TABLE log (id int PRIMARY KEY GENERATED ALWAYS AS IDENTITY);
       CREATE TRIGGER idle BEFORE UPDATE ON log FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
       ALTER TABLE log ENABLE ALWAYS TRIGGER idle;
@@ -232,39 +299,39 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
       CREATE TRIGGER tell AFTER INSERT ON t EXECUTE FUNCTION tell(); ALTER TABLE t ENABLE ALWAYS TRIGGER tell`,
     theirs: "INSERT INTO t VALUES ('x')",
     then: 'x',
-    note: /^case_\d+\.t: trigger tell is enabled for replicas, .* duplicate effects$/,
+    asked: /^unproven t: trigger tell is always enabled, .*$/,
   },
-  'identical inserts of a counter row on both sides get a note': {
+  'identical inserts of a counter row on both sides are a conflict': {
     base: COUNTER,
     theirs: 'INSERT INTO t VALUES (3, 1)',
     ours: 'INSERT INTO t VALUES (3, 1)',
     then: '1|10\n2|10\n3|1',
-    note: /t\.n: both branches inserted an identical row with \(id\) = \(3\): .* sum rule/,
+    asked: /^insert_exists t: both branches inserted this row with equal numbers: .*$/,
   },
-  'a row that got a different key on each side ends up under both keys, with a note': {
+  'a row that got a different key on each side ends up under both keys, after a conflict': {
     base: "CREATE TABLE t (id int PRIMARY KEY, a text); INSERT INTO t VALUES (1, 'a')",
     theirs: 'UPDATE t SET id = 2',
     ours: 'UPDATE t SET id = 3',
     then: '2|a\n3|a',
-    note: /t: the source branch changed the key of the row with \(id\) = \(1\)/,
+    asked: /^unproven t: the source branch changed the key of the row with \(id\) = \(1\)/,
   },
-  'a column that both sides added and backfilled gets a note if one side reset a cell': {
+  'a column that both sides added and backfilled is a conflict if one side reset a cell': {
     theirs: 'ALTER TABLE t ADD c int; UPDATE t SET c = 5',
     ours: 'ALTER TABLE t ADD c int; UPDATE t SET c = 5; UPDATE t SET c = NULL WHERE id = 1',
     then: '1|a|b|5\n2|a|b|5',
-    note: /^case_\d+\.t\.c: both branches added this column: .* reset a cell .*$/,
+    asked: /^update_update t\.c: .*\nunproven t\.c: both branches added and filled this column, .*$/,
   },
   'identical rows that both sides inserted with the same key become one row': {
     theirs: "INSERT INTO t VALUES (3, 'c')",
     ours: "INSERT INTO t VALUES (3, 'c')",
     then: '1|a|b\n2|a|b\n3|c|',
   },
-  'identical inserted rows with a key from a sequence become one row, with a note': {
+  'identical inserted rows with a key from a sequence are a conflict': {
     base: SERIAL,
     theirs: "INSERT INTO t (a) VALUES ('x')",
     ours: "INSERT INTO t (a) VALUES ('x')",
     then: '1|old\n2|x',
-    note: /both branches inserted an identical row with \(id\) = \(2\).* if they are different rows/,
+    asked: /^insert_exists t: both branches took this key from a sequence: .*$/,
   },
   'the sum rule counts equal increments from both sides': {
     base: COUNTER,
@@ -513,7 +580,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     theirs: "UPDATE t SET a = 'y'",
     ours: 'ALTER TABLE t ADD id serial PRIMARY KEY',
     then: 'y|2',
-    note: /t\.id: the branches share no key .* gets a new default value/,
+    asked: /^unproven t\.id: the branches share no key .*$/,
   },
   'rows with a temporal key are matched by the whole key, including its period': {
     base:
@@ -535,7 +602,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     ours: "ALTER TABLE t ADD c int DEFAULT 100, ADD d int DEFAULT 100; INSERT INTO t (a, c) VALUES ('x', 40)",
     rules: { 't.d': 'sum' },
     then: '1|old|100|100\n2|x|40|100',
-    note: /both branches inserted an identical row/,
+    asked: /^insert_exists t: .* from a sequence/,
   },
   'identical inserted rows are matched even if the source has an extra column': {
     base: SERIAL,
@@ -543,7 +610,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     ours: "INSERT INTO t (a) VALUES ('x')",
     rules: { 't.d': 'sum' },
     then: '1|old|100|100\n2|x|40|100',
-    note: /both branches inserted an identical row/,
+    asked: /^insert_exists t: .* from a sequence/,
   },
   'the once rule ignores a column that only the target has when it compares rows': {
     base: 'CREATE TABLE t (a text)',
@@ -556,14 +623,12 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     theirs: 'ALTER TABLE t ADD c int; UPDATE t SET c = 1 WHERE id = 1',
     ours: 'ALTER TABLE t ADD c int; UPDATE t SET c = 2 WHERE id = 2',
     then: '1|a|b|1\n2|a|b|2',
-    note: /t\.c: both branches added this column/,
   },
   'a type change on one side does not count as a change to equal values': {
     base: 'CREATE TABLE t (id int PRIMARY KEY, a int, b int); INSERT INTO t VALUES (1, 1, 1), (2, 2, 2)',
     theirs: 'ALTER TABLE t ALTER a TYPE bigint; UPDATE t SET b = 7; INSERT INTO t VALUES (3, 9000000000)',
     ours: 'UPDATE t SET a = 5 WHERE id = 2',
     then: '1|1|7\n2|5|7\n3|9000000000|',
-    note: /^(?:.* with a plain cast: .*\n?){1}$/,
   },
   'values of types with a length or precision are not truncated': {
     base:
@@ -586,7 +651,6 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
       'ALTER c TYPE char(3) USING c::char(3)',
     ours: "INSERT INTO t VALUES (3, 'abc', 'abc', 'abc'); UPDATE t SET a = 'new' WHERE id = 2",
     then: '1|abc|abc|abc\n2|new|b|c  \n3|abc|abc|abc',
-    note: /^(?:.* with a plain cast: .*\n?){3}$/,
   },
   'narrowing a text column in the target accepts source values that fit': {
     base:
@@ -595,7 +659,6 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     theirs: "UPDATE t SET a = 'abc', b = 'ab', c = 'abc  ' WHERE id = 1",
     ours: 'ALTER TABLE t ALTER a TYPE varchar(3), ALTER b TYPE char(3), ALTER c TYPE short',
     then: '1|abc|ab |abc\n2|a|b  |c',
-    note: /^(?:.* with a plain cast: .*\n?){3}$/,
   },
   'updates of NULL, an empty string and a composite of NULLs are all merged': {
     base:
@@ -741,7 +804,7 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     {
       base: NUMBERED.replace('b text', 'b varchar(2)'),
       then: '1|1|longer\n2|2|x\n3|3|b3\n4|4|b4\n5|5|b5',
-      note: /t\.b: one branch widened the column/,
+      asked: /^cast t\.b: .*$/,
     },
   ),
   'a refreshed materialized view shows the merged rows': {
@@ -1148,6 +1211,10 @@ async function merge(
   cases: readonly Case[],
   rules: Readonly<Record<string, MergeRule>> = {},
 ): Promise<MergeOutcome> {
+  return mergeAgain(name, await prepare(name, cases, rules));
+}
+
+async function prepare(name: string, cases: readonly Case[], rules: Readonly<Record<string, MergeRule>> = {}) {
   const make = (side: Exclude<keyof Case, 'rules'>, otherwise = '') =>
     cases.map((each, at) => `SET search_path = ${schemaOf(at)}; ${each[side] ?? otherwise}`).join(';\n');
   await run('template1', `CREATE DATABASE ${name}_base`);
@@ -1160,7 +1227,7 @@ async function merge(
   const own = cases.flatMap((each, at) =>
     Object.entries(each.rules ?? {}).map(([of, rule]) => [`${schemaOf(at)}.${of}`, rule] as const),
   );
-  return mergeAgain(name, { rules: new Map([...Object.entries(rules), ...own]) });
+  return { rules: new Map([...Object.entries(rules), ...own]) };
 }
 
 async function mergeAgain(name: string, options: Partial<RowMerge>): Promise<MergeOutcome> {
@@ -1173,17 +1240,26 @@ async function mergeAgain(name: string, options: Partial<RowMerge>): Promise<Mer
   return (await mergeDatabases(side('ours'), [merged], { isPreview: false, willCommit: () => {} }))[0]!;
 }
 
-describe('compatible changes on two branches merge without a conflict and give the expected rows', () => {
+describe('changes on two branches give the expected rows, after only the expected conflicts', () => {
   const cases = Object.entries(MERGED);
-  let outcome: MergeOutcome;
+  let outcome: MergeOutcome & { readonly accepted: MergeOutcome['conflicts'] };
   before(async () => {
-    outcome = await merge(
-      'merged',
-      cases.map(([, each]) => each),
-    );
+    const options = await prepare('merged', Object.values(MERGED));
+    await run('template1', 'CREATE DATABASE unmerged TEMPLATE merged_ours');
+    const attempt = async (settled: RowMerge['settled']) => {
+      // A merge with conflicts uses up values of sequences.
+      await run('template1', 'DROP DATABASE merged_ours');
+      await run('template1', 'CREATE DATABASE merged_ours TEMPLATE unmerged');
+      return mergeAgain('merged', { ...options, settled });
+    };
+    outcome = await acceptingDoubts(attempt, () => true);
   });
-  for (const [at, [name, { sees = SEES, then, note = /^$/ }]] of cases.entries()) {
+  for (const [at, [name, { sees = SEES, then, note = /^$/, asked = /^$/ }]] of cases.entries()) {
     test(name, async () => {
+      const lines = outcome.accepted
+        .filter(({ schema }) => schema === schemaOf(at) || schema === '')
+        .map(({ kind, table, column, message }) => `${kind} ${table}${column ? `.${column}` : ''}: ${message}`);
+      assert.match(lines.join('\n'), asked);
       assert.deepEqual(outcome.conflicts, []);
       assert.equal(await run('merged_ours', `SET search_path = ${schemaOf(at)}; ${sees}`), then);
       assert.match(outcome.notes.filter((each) => each.startsWith(`${schemaOf(at)}.`)).join('\n'), note);
@@ -1252,7 +1328,7 @@ test('merging a narrowed column type never truncates longer values in the target
     const { conflicts } = await merge(`shorter_${at}`, [each]);
     assert.deepEqual(
       conflicts.map(({ kind }) => kind),
-      ['check'],
+      ['check', 'unproven'],
       each.theirs,
     );
     assert.match(conflicts[0]!.message!, /too long.*"case_0"."t" ALTER COLUMN "a"/);
@@ -1286,7 +1362,7 @@ test('a merge reports a conflict if a trigger alters the rows that it writes', a
     conflicts.map(({ table, message }) => `${table} ${parseInt(message!)}`),
     ['t 2', 't 1', 't 1', 't 1'],
   );
-  const settled = await mergeAgain('verified', { prefer: 'ours' });
+  const settled = await acceptingDoubts((settled) => mergeAgain('verified', { prefer: 'ours', settled }));
   assert.deepEqual([settled.conflicts, settled.remaining], [[], 5]);
 });
 
@@ -1351,7 +1427,7 @@ describe("a merge finds rows by their primary key, whatever the key's type", () 
   }
 });
 
-test('the renumber and once rules are rejected for tables that they cannot apply to', async () => {
+test('the renumber rule is rejected for tables that it cannot apply to', async () => {
   const both = "INSERT INTO t (a) VALUES ('x')";
   const sides = [
     { theirs: 'DELETE FROM t' },
@@ -1365,7 +1441,6 @@ test('the renumber and once rules are rejected for tables that they cannot apply
   const by = (of: string, rule: MergeRule) => mergeAgain('unruly', { rules: new Map([[of, rule]]) });
   await assert.rejects(by('case_1.t.a', 'renumber'), /is not the table’s key/);
   await assert.rejects(by('case_1.t.id', 'renumber'), /"of" is a generated column and cannot follow/);
-  await assert.rejects(by('t', 'once'), /has the key \(id\): the once rule applies only to tables without a key/);
 });
 
 test('a merge with too many rows to renumber is rejected before any sequence advances', async () => {
@@ -1516,7 +1591,7 @@ test("each row conflict is resolved by choosing a side or by following its messa
   assert.deepEqual((await mergeAgain('ways', { prefer: 'ours' })).conflicts, []);
 });
 
-test('a merge adds notes about colliding IDs and about rows that may already be merged', async () => {
+test('a merge notes colliding IDs, and asks before it uses an uncertain base', async () => {
   const insert = "INSERT INTO t (a) VALUES ('x')";
   const sides = [
     { base: SERIAL, theirs: insert, ours: insert.replace("'x'", "'y'") },
@@ -1524,14 +1599,10 @@ test('a merge adds notes about colliding IDs and about rows that may already be 
     { base: 'CREATE TABLE t (a text)', theirs: insert, ours: insert },
   ];
   assert.match((await merge('doubts', sides)).notes.join('\n'), /^case_0.t: .* use the renumber rule to keep both/m);
-  const { notes } = await mergeAgain('doubts', { prefer: 'ours', isBaseUnsure: true, hasPartlyCome: true });
-  assert.deepEqual(
-    notes
-      .filter((note) => note.endsWith('may have copied them'))
-      .map((note) => note.split(':')[0])
-      .toSorted((a, b) => a!.localeCompare(b!)),
-    ['case_1.t', 'case_2.t'],
-  );
+  const { conflicts } = await mergeAgain('doubts', { prefer: 'theirs', isBaseUnsure: true, hasPartlyCome: true });
+  assert.match(conflicts.map(({ message }) => message).join('\n'), /^the merge base is older .*$/);
+  const picked = await mergeAgain('doubts', { prefer: 'theirs', hasPartlyCome: true });
+  assert.match(picked.conflicts.map(({ message }) => message).join('\n'), /^the table has no key, .* have copied.*$/);
 });
 
 test('a merge adds notes for a migration that ran on both sides and for new enum labels', async () => {
@@ -1548,18 +1619,18 @@ test('a merge adds notes for a migration that ran on both sides and for new enum
   );
 });
 
-test('a merge warns that it cannot identify cherry-picked rows in a table without a key', async () => {
+test('a merge asks if it cannot identify cherry-picked rows in a table without a key', async () => {
   await merge('picked', [{ base: 'CREATE TABLE t (a text)' }]);
   await run('picked_theirs', "INSERT INTO case_0.t VALUES ('x')");
   const { remembered = [] } = await mergeAgain('picked', { pick: [{ table: 't' }] });
   await run('picked_theirs', 'DELETE FROM case_0.t');
   const earlier = remembered.map((table) => ({ ...table, side: 'ours' as const }));
-  const { notes } = await mergeAgain('picked', { earlier, hasPartlyCome: true });
-  assert.match(notes.join(), /^case_0.t: it is unknown which rows an earlier cherry-pick copied/);
+  const { conflicts } = await mergeAgain('picked', { earlier, hasPartlyCome: true });
+  assert.match(conflicts[0]!.message!, /^it is unknown which rows an earlier cherry-pick copied/);
 });
 
-test('a merge adds a note for each column that references an unlinked large object', async () => {
-  const { notes } = await merge('unlinked', [
+test('a merge has a conflict for each column that references an unlinked large object', async () => {
+  const { conflicts } = await merge('unlinked', [
     {
       base:
         'CREATE DOMAIN lo AS oid; CREATE TABLE t (id int PRIMARY KEY, a lo, b oid); ' +
@@ -1569,7 +1640,9 @@ test('a merge adds a note for each column that references an unlinked large obje
     },
   ]);
   assert.deepEqual(
-    notes.map((note) => note.replace(/ unlinked: .*/, '')),
+    conflicts.map(
+      ({ schema, table, column, message }) => `${schema}.${table}.${column}: ${message!.replace(/ unlinked: .*/, '')}`,
+    ),
     [
       'case_0.t.a: a row references large object 1, which the source branch',
       'case_0.t.b: a row references large object 2, which the target branch',

@@ -35,7 +35,7 @@ import { counterpartsOf } from './diff/counterparts.ts';
 import { findLargeObjects, type Oids } from './diff/large-objects.ts';
 import { ChangeMerge, type ChangesToMerge } from './rows/merge-changes.ts';
 import { addCounts, type EditedTable, findEditedRows, mergeEditedRows } from './extension-rows.ts';
-import { notesOnLostObjects } from './rows/unlinked-large-objects.ts';
+import { doubtsOnLostObjects } from './rows/unlinked-large-objects.ts';
 import { mergeLargeObjects } from './rows/merge-large-objects.ts';
 import { propertyStatements } from './schema/merge-properties.ts';
 import { mergeSchema, NO_STEP } from './schema/merge-schema.ts';
@@ -60,8 +60,8 @@ import { readCells, readTables, type Table } from './core/tables.ts';
 import { asPlatformWith, type MergeRole, type UserPrivileges } from './core/user-privileges.ts';
 import { RepairScript, type RepairSteps } from './repair/repair-script.ts';
 import { findMergeScope, type MergeScope } from './scope/merge-scope.ts';
-import { notesOnReplaced } from './diff/replaced-objects.ts';
-import { notesOnFiredTriggers, notesOnSharedMigration } from './verify/repeated-effects.ts';
+import { doubtReplacedInSource, doubtReplacedInTarget } from './rows/altered/replaced-copies.ts';
+import { checkFiredTriggers, notesOnSharedMigration } from './verify/repeated-effects.ts';
 import { readUnmergedChanges, type UnmergedChanges } from './verify/unmerged-changes.ts';
 import { verifySchema } from './verify/verify-schema.ts';
 
@@ -69,10 +69,18 @@ import { verifySchema } from './verify/verify-schema.ts';
 const BY_INDEX = 'SET LOCAL enable_hashjoin = off; SET LOCAL enable_mergejoin = off';
 const BY_ANY_WAY = 'SET LOCAL enable_hashjoin TO DEFAULT; SET LOCAL enable_mergejoin TO DEFAULT';
 const OF_SCHEMA: ReadonlySet<string> = new Set(['schema', 'cast', 'column_missing']);
-const BASE_UNSURE =
-  'the merge base is older than some changes that both branches share: ' +
-  'if a branch has since reverted such a change, for example by deleting a merged row, ' +
-  'the merge does not detect it';
+const BASE_UNSURE = {
+  problem:
+    'the merge base is older than some changes that both branches share, so identical changes count as one, and the ' +
+    'merge does not detect that a branch has reverted such a change',
+  advice: 'check the preview, and resolve with theirs if it is correct',
+};
+const DISCARDED_MERGE = {
+  problem:
+    'a restore discarded an earlier merge whose result the other branch already had, so the changes of that merge ' +
+    'count as reverted',
+  advice: 'repeat them in a new branch, or resolve with theirs to leave them out',
+};
 const SCHEMA_ONLY =
   'the source is a schema-only branch or has masked data, so its rows are not merged, ' +
   'except in the tables of migration tools';
@@ -252,6 +260,12 @@ class Merger {
     const unmerged = this.#isClean
       ? await this.#unmerged?.notesAfter(statements, this.#conflicts)
       : this.#unmerged?.notesAfterConflict;
+    if (this.#merge.isBaseUnsure === true) this.#conflicts.doubt({ schema: '', table: '', ...BASE_UNSURE });
+    if (this.#merge.hasDiscardedMerge === true && isAll)
+      this.#conflicts.doubt({ schema: '', table: '', ...DISCARDED_MERGE });
+    doubtReplacedInTarget(this.#renames.replaced, rows, this.#conflicts);
+    if (this.#isClean) await checkFiredTriggers(this.#ours, rows, this.#conflicts);
+    this.#conflicts.raiseDoubts();
     const published = this.#isClean ? await home?.publish(statements, rows.tables, sequences?.changed) : undefined;
     const outcome = {
       statements: [...statements, ...(home?.declarations ?? [])],
@@ -264,14 +278,11 @@ class Merger {
       notes: [
         ...new Set([...this.#alone.notes, ...this.#step.notes]),
         ...(unmerged ?? []),
-        ...(this.#merge.isBaseUnsure === true ? [BASE_UNSURE] : []),
         ...(this.#merge.isSchemaOnly === true
           ? [this.#merge.shards ? SHARDED : this.#merge.isTargetOfBase ? FOLLOWED : SCHEMA_ONLY]
           : []),
         ...this.#conflicts.notes,
-        ...notesOnReplaced(this.#renames.replaced, rows.tables),
         ...(isAll ? notesOnSharedMigration(tablesBefore, tablesAfter, this.#own, this.#conflicts.notes) : []),
-        ...(this.#isClean ? await notesOnFiredTriggers(this.#ours, rows) : []),
         ...(sequences?.notes ?? []),
       ],
     };
@@ -453,6 +464,8 @@ class Merger {
     await Promise.all([this.#base, this.#theirs].map((client) => client.query('SET TRANSACTION READ ONLY')));
     if (this.#isClean && !isPicked) this.#unmerged = await readUnmergedChanges(sides, this.#rights, isSame);
     if (this.#isClean) await this.#dataSteps?.examine({ base: before, theirs: after, ours: own });
+    if (this.#isClean && this.#merge.isSchemaOnly !== true)
+      await doubtReplacedInSource(renames.replaced, { ...sides, role: this.#role }, this.#conflicts);
     const restoring = this.#restoring(before, after);
     if (this.#isClean && (!isSame || restoring !== undefined)) {
       const assumesValues: AssumesValues = async (table, column) =>
@@ -543,7 +556,7 @@ class Merger {
 
   async #mergeLargeObjects(rows: ChangeMerge, oids: Oids): Promise<void> {
     const sides = { base: this.#base, theirs: this.#theirs, ours: this.#ours };
-    this.#conflicts.notes.push(...(await notesOnLostObjects(sides, oids, rows.written, this.#role)));
+    for (const doubt of await doubtsOnLostObjects(sides, oids, rows.written, this.#role)) this.#conflicts.doubt(doubt);
     const merge = () => mergeLargeObjects(sides, oids, this.#conflicts);
     const counts = await asPlatformWith(this.#rights, Object.values(sides), merge);
     if (counts.inserted + counts.updated + counts.deleted > 0) rows.tables.push(counts);

@@ -31,7 +31,7 @@ test(`three branches with disjoint changes merge in any order (seeds from ${SEED
     await assertSame(schemas, ['b_later', 'expected'], 'a into c, and that into b');
     // Merging the same changes again, from the original merge base, must not alter the result. Real merges do this if
     // an earlier merge could not advance the merge base.
-    await mergeAll(schemas, { base: 'base', theirs: 'a', ours: 'merged' }, { hasPartlyCome: true });
+    await mergeAll(schemas, { base: 'base', theirs: 'a', ours: 'merged' }, { hasPartlyCome: true, isBaseUnsure: true });
     await assertSame(schemas, ['merged', 'expected'], 'merged twice');
   }),
 );

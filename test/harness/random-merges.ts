@@ -6,10 +6,11 @@
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before } from 'node:test';
+import { acceptingDoubts } from '../../src/merge/testing/accepted-doubts.test-data.ts';
 import { contentsOf, corruptIndexesOf, differenceOf } from './schema-contents.ts';
 import { amcheck, VanillaPostgres } from './vanilla.ts';
 import { rounds } from '../extent.ts';
-import type { MergeOutcome, RowMerge, Settlement } from '../../src/api/row-comparison.ts';
+import type { MergeOutcome, RowMerge } from '../../src/api/row-comparison.ts';
 import { mergeDatabases } from '../../src/merge/merge-databases.ts';
 import type { DisjointSchema } from '../../src/merge/testing/random-disjoint.test-data.ts';
 import type { RandomSchema } from '../../src/merge/testing/random-schemas.test-data.ts';
@@ -68,6 +69,7 @@ export async function make<T extends RandomSchema>(
 type Sides = Readonly<Record<'base' | 'theirs' | 'ours', string>>;
 type Options = Partial<RowMerge> & { readonly isPreview?: boolean };
 
+/** Accepts each `unproven` conflict, because the tests compare the result with what it must be. */
 async function merge(
   { base, theirs, ours }: Sides,
   { isPreview = false, ...options }: Options = {},
@@ -75,12 +77,15 @@ async function merge(
   const side = (name: string) => ({ databases: ['all'], open: () => postgres.connect(name) });
   const merged = {
     ...{ database: 'all', comparison: { changed: 'nobody knows', isBase: true }, isTargetOfBase: true },
-    ...{ settled: new Map<string, Settlement>(), rules: new Map(), base: side(base), theirs: side(theirs), ...options },
+    ...{ rules: new Map(), base: side(base), theirs: side(theirs), ...options },
   };
-  const [outcome] = await mergeDatabases(side(ours), [merged], { isPreview, willCommit: () => {} });
+  const end = { isPreview, willCommit: () => {} };
+  const outcome = await acceptingDoubts(
+    async (settled) => (await mergeDatabases(side(ours), [{ ...merged, settled }], end))[0]!,
+  );
   const client = await postgres.connect(ours);
   assert.deepEqual(await corruptIndexesOf(client).finally(() => client.end()), [], `${theirs} into ${ours}`);
-  return outcome!;
+  return outcome;
 }
 
 /** Merges, and asserts that there is no conflict. */

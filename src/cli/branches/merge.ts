@@ -79,7 +79,7 @@ Rules for a value that both branches changed (TABLE.COLUMN=RULE):
 Rules for rows that both branches inserted:
 
   TABLE.KEY=renumber  give the new rows of the source branch new keys
-  TABLE=once          keep one of two identical rows in a table without a key
+  TABLE=once          count identical changes of both branches as one
 
 Rules are also read from the file ${RULES_FILE} in the current directory
 or a parent, one per line. --rule overrides the file.

@@ -26,13 +26,13 @@ const ROUTE = 'GET /projects/:project/branches/:branch/compare_rows';
 
 const HELP: CommandHelp = {
   notes: `
-Without a base branch, the command shows the changes since the branch was
-created or last restored. To include the changes from before a restore, specify
---from or a base branch. With a base branch, the command shows the changes that
-would turn the base into the branch.
+Without a base branch, the command shows what a merge into the parent would
+apply: the changes since the branch was created, reset or last merged. With a
+base branch, the command shows the changes that would turn the base into the
+branch.
 
 With --sql, the output is a psql script that applies these changes to the base
-in one transaction.`,
+in one transaction. The script fails if one of its rows has changed since.`,
   examples: [
     'strata branches diff dev',
     'strata branches diff dev main --table orders --rows',

@@ -12,19 +12,22 @@ export interface Wanted {
 }
 
 /**
- * Takes the SQL script that makes one branch's rows match another's. Returns its SET statements, and its row changes of
- * the selected kinds. Sequence changes are omitted, so that no sequence value is generated twice.
+ * Takes the SQL script that makes one branch's rows match another's. Returns its SET statements, its checks of old
+ * values, and its row changes of the selected kinds.
+ * Sequence changes are omitted, so that no sequence value is generated twice.
  */
 export function chooseStatements(patch: string, wanted: Wanted): string[] {
   return statementsOf(patch).filter((statement) => {
     const verb = verbOf(statement);
+    if (verb === 'DO' || (statement.includes('::boolean AS changed FROM') && verb === 'SELECT'))
+      return wanted.UPDATE || wanted.DELETE;
     return verb === 'SET' || (verb in wanted && wanted[verb as keyof Wanted]);
   });
 }
 
-/** Returns true unless a chosen statement only changes a setting. */
+/** Returns true unless a chosen statement is only a setting or a check. */
 export function changesRows(statement: string): boolean {
-  return verbOf(statement) !== 'SET';
+  return ['INSERT', 'UPDATE', 'DELETE'].includes(verbOf(statement));
 }
 
 function verbOf(statement: string): string {

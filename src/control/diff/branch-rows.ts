@@ -8,11 +8,12 @@ import type { ComparisonReader, RowComparison } from '../../api/row-comparison.t
 import type { ComparisonQuery } from '../../api/v2/diffs.ts';
 import { StrataError } from '../../base/errors.ts';
 import { holdAll, type Holder } from '../../base/concurrency/hold-all.ts';
-import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
+import { formatLsn, type Lsn, parseLsn } from '../../postgres/lsn.ts';
 import type { PastBranches, PointOfBranch } from '../history/past-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { currentLayout } from '../metadata/shard-layouts.ts';
+import { currentLayout, hasShardHistory } from '../metadata/shard-layouts.ts';
 import { changedPages } from './changed-pages.ts';
+import { findBase } from './merge-base.ts';
 import { changedInRange, shardRanges } from './shard-ranges.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
@@ -24,8 +25,8 @@ export interface DiffParts extends BranchParts {
 
 export interface ComparedPoints {
   /**
-   * The earlier state or other branch that `changed` is compared with. If undefined, `changed` is compared with its own
-   * branch point.
+   * The earlier state or other branch that `changed` is compared with. If undefined, `changed` is compared with
+   * `defaultBaseOf()`.
    */
   readonly base: PointOfBranch | undefined;
   readonly changed: PointOfBranch;
@@ -54,7 +55,7 @@ export async function withComparedRows<T>(
   { base, changed }: ComparedPoints,
   use: (compared: Omit<ComparedBranches, 'sides'>) => Promise<T>,
 ): Promise<T> {
-  const begin = base ?? beginningOf(parts.branches.ready(projectId, changed.branchId));
+  const begin = base ?? (await defaultBaseOf(parts, projectId, changed));
   const points = { base: { ...begin, withShards: true }, changed: { ...changed, withShards: true } };
   return withComparedBranches(parts, projectId, points, use);
 }
@@ -96,16 +97,16 @@ export async function withComparedBranches<T>(
 
 /** Calls `use` with two internal branches, which show the two states that a diff compares. */
 export async function withPoints<T>(
-  { branches, pastBranches }: DiffParts,
+  parts: DiffParts,
   projectId: string,
   { base, changed }: ComparedPoints,
   use: (sides: readonly [before: BranchRow, after: BranchRow]) => Promise<T>,
 ): Promise<T> {
-  const begin = base ?? beginningOf(branches.ready(projectId, changed.branchId));
+  const begin = base ?? (await defaultBaseOf(parts, projectId, changed));
   const at =
     (point: PointOfBranch): Holder<BranchRow, T> =>
     (hold) =>
-      pastBranches.use(projectId, point, hold);
+      parts.pastBranches.use(projectId, point, hold);
   return holdAll([at(begin), at(changed)], use);
 }
 
@@ -120,6 +121,31 @@ export function withComputes<T>(
     (hold) =>
       endpoints.lifecycle.withCompute(branch, ({ id }) => hold(id));
   return endpoints.lifecycle.wakes.together(() => holdAll(branches.map(of), use));
+}
+
+/**
+ * Returns the state with which a diff compares a branch by default. That is the merge base with its parent, so that the
+ * diff shows what a merge applies. Where that base does not apply or must not be read, it is the branch's beginning.
+ */
+export async function defaultBaseOf(
+  parts: DiffParts,
+  projectId: string,
+  changed: PointOfBranch,
+): Promise<PointOfBranch> {
+  const { metadata } = parts.context;
+  const { points } = parts.branches;
+  const source = parts.branches.ready(projectId, changed.branchId);
+  const beginning = beginningOf(source);
+  const branch = source.parent_id === null ? undefined : metadata.byId('branches', source.parent_id);
+  if (branch === undefined || (changed.lsn ?? changed.timestamp) !== undefined) return beginning;
+  if (points.lastUpgrade(source)?.id !== points.lastUpgrade(branch)?.id) return beginning;
+  const names = parts.catalog.databases(source.id).map(({ name }) => name);
+  const bases = await Promise.all(names.map(async (name) => (await findBase(parts, { source, branch }, name)).base));
+  const [base = beginning] = bases.toSorted((a, b) => parseLsn(a.lsn!) - parseLsn(b.lsn!));
+  if (base.lsn === beginning.lsn) return beginning;
+  const isHidden = metadata.byId('branches', base.branchId)!.restricted > source.restricted;
+  if (base.timelineId !== undefined && !isHidden && !hasShardHistory(metadata, source.timeline_id)) return base;
+  return source.parent_lsn === null ? beginning : { branchId: source.id, lsn: formatLsn(source.parent_lsn) };
 }
 
 export function beginningOf(branch: BranchRow): PointOfBranch {

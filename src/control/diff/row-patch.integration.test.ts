@@ -33,7 +33,7 @@ async function patchOf(was: string, is: string): Promise<string> {
   return patch;
 }
 
-test("a diff's SQL patch changes a table and its partitions, but not tables that inherit from it", async () => {
+test("a diff's SQL patch changes a table and its partitions, but no heirs, and overwrites no later write", async () => {
   await run('template1', 'CREATE DATABASE was');
   await run(
     'was',
@@ -50,6 +50,8 @@ test("a diff's SQL patch changes a table and its partitions, but not tables that
       `UPDATE parts SET a = 'x'`,
   );
   const patch = await patchOf('was', 'is');
+  for (const later of ["UPDATE own SET a = 'y' WHERE id = 2", "UPDATE parts SET a = 'y' WHERE id = 1", 'TRUNCATE part'])
+    await assert.rejects(run('was', `${later}; ${patch}`), /are no longer as expected, so nothing was changed/);
   await run('was', patch);
   const rows =
     'SELECT tableoid::regclass::text, * FROM own UNION ALL SELECT tableoid::regclass::text, * FROM parts ORDER BY 1, 2';

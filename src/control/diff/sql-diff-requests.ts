@@ -12,7 +12,7 @@ import { branchesOutsideCopy, decideForSession } from '../access/session-access.
 import { countSessionDenial, recordSessionRead } from '../audit/session-audit.ts';
 import { db, lit } from '../metadata/query.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { beginningOf, type DiffParts } from './branch-rows.ts';
+import { defaultBaseOf, type DiffParts } from './branch-rows.ts';
 import { compareSchemas } from './branch-schemas.ts';
 import { type DifferenceAsked, readRowDifference, SHOWN_ROWS_MAX } from './row-difference.ts';
 import { homeOf } from '../metadata/shard-layouts.ts';
@@ -64,7 +64,11 @@ export async function answerQuestion(
     requireAgain();
     for (const read of new Set([branch, base ?? branch])) recordSessionRead(parts.context.audit, own, read, question);
     const { kind, database, table } = question;
-    const points = { base: base ? { branchId: base.id } : beginningOf(branch), changed: { branchId: branch.id } };
+    const changed = { branchId: branch.id };
+    const points = {
+      base: base ? { branchId: base.id } : await defaultBaseOf(parts, own.project_id, changed),
+      changed,
+    };
     if (kind === 'schema') {
       const diff = await compareSchemas(parts, own.project_id, points, database, signal);
       const lines = diff.split('\n').slice(0, -1);

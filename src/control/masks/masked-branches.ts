@@ -24,7 +24,7 @@ import type { Consent } from '../core/consent.ts';
 import { newBranchId } from '../core/ids.ts';
 import { usableMaskVersion } from '../core/rules-gate.ts';
 import { hasTransactionEnded } from '../merge/fast-forward-check.ts';
-import { lastRetained } from '../merge/merge-base.ts';
+import { lastRetained } from '../diff/merge-base.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';
 import { hasMaskedTimeline, isUnsettled } from '../metadata/managed-branches.ts';
 import type { BranchRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';

@@ -32,11 +32,11 @@ import { type ComparedBranches, type ComparedPoints, withComparedBranches } from
 import { vacuumAfterUse } from '../scaling/temporary-vacuum.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { rulesOf } from './default-rules.ts';
-import { renumberedAgain } from './earlier-merges.ts';
+import { renumberedAgain } from '../diff/earlier-merges.ts';
 import { findReverts, mayBeReverted, mergedReverts } from './earlier-reverts.ts';
 import { canFastForward, fastForward, undoFastForward } from './fast-forward.ts';
-import { findBase, type History } from './merge-base.ts';
-import { MergeGraph } from './merge-graph.ts';
+import { findBase, type History } from '../diff/merge-base.ts';
+import { MergeGraph } from '../diff/merge-graph.ts';
 import type { BranchMerge, MergedDatabase, MergeParts, MergeTerms } from './merge-parts.ts';
 import { changeStatus } from './request-records.ts';
 import { BranchChangedError, rejectStalePreview } from './stale-preview.ts';

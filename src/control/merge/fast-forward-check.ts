@@ -9,7 +9,7 @@ import { areSeparate } from '../endpoints/isolation.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
 import type { Purpose } from '../metadata/kinds/branch-kinds.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import type { History } from './merge-base.ts';
+import type { History } from '../diff/merge-base.ts';
 import type { MergeParts } from './merge-parts.ts';
 import { findChange } from './stale-preview.ts';
 import { ownerOfTimeline } from '../metadata/conditions.ts';

@@ -10,8 +10,8 @@ import { type FastForward, markUndone, type MergedPair, recordFastForward } from
 import { compareObjects } from '../diff/branch-objects.ts';
 import { hasTransactionEnded, inspect, type Inspection, pointOf, type Plan } from './fast-forward-check.ts';
 import { switchContents, WrittenMeanwhile } from './fast-forward-switch.ts';
-import { findBase, lastRetained } from './merge-base.ts';
-import { headOf, isIn, MergeGraph } from './merge-graph.ts';
+import { findBase, lastRetained } from '../diff/merge-base.ts';
+import { headOf, isIn, MergeGraph } from '../diff/merge-graph.ts';
 import type { BranchMerge, MergedDatabase, MergeParts, MergeTerms } from './merge-parts.ts';
 import { rejectStalePreview } from './stale-preview.ts';
 import { quoteForShell } from '../../base/format.ts';

@@ -12,7 +12,7 @@ import type { SchemaBranches } from '../branches/schema-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { mergeBranch } from './branch-merge.ts';
 import { rejectMaskedRows } from './masked-merges.ts';
-import { findBase } from './merge-base.ts';
+import { findBase } from '../diff/merge-base.ts';
 import type { BranchMerge, MergeParts, MergeTerms } from './merge-parts.ts';
 
 export const STAND_IN_NOTES: Readonly<Record<RequestPreview['tried_on'], readonly string[]>> = {

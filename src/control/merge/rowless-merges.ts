@@ -10,6 +10,7 @@ import { originalsOf } from '../access/restriction.ts';
 import { type Consent, requireAccepted } from '../core/consent.ts';
 import { beginningOf, withComparedRows } from '../diff/branch-rows.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
+import { lineOf } from '../diff/replaced-timelines.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
 import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
@@ -104,10 +105,4 @@ async function tallyShards(parts: MergeParts, pair: MergedPair, database: string
     ),
   );
   return counters.map((counter) => counter.tally());
-}
-
-/** Returns the branch's ancestors from the root down, and then the branch itself. */
-function lineOf(metadata: Metadata, branch: BranchRow): BranchRow[] {
-  const parent = branch.parent_id === null ? undefined : metadata.byId('branches', branch.parent_id);
-  return [...(parent === undefined ? [] : lineOf(metadata, parent)), branch];
 }

@@ -15,6 +15,13 @@ import { SetDigest } from './set-digest.ts';
 export type FoundConflict = Omit<MergeConflict, 'id' | 'sides'> & Partial<ConflictMessage>;
 /** A more precise description of a conflict. Applying it does not change the conflict's ID. */
 export type Explanation = Pick<MergeConflict, 'kind' | 'message' | 'base' | 'theirs'>;
+/** A sign that the merged data may be wrong. */
+export interface Doubt extends Pick<MergeConflict, 'schema' | 'table' | 'column'> {
+  /** What may be wrong. It is part of the conflict's ID, so it must have no value that clients change. */
+  readonly problem: string;
+  /** How to get a correct result. */
+  readonly advice: string;
+}
 export const BOTH_SIDES: readonly MergeSide[] = ['ours', 'theirs'];
 
 /**
@@ -38,6 +45,7 @@ export class Conflicts {
   readonly settledIds = new Set<string>();
   /** The latest conflicts that were resolved against the target, by ID. The earlier ones are in `#digest`. */
   readonly #overwritten = new Map<string, Settlement>();
+  readonly #doubts: Doubt[] = [];
   readonly #digest = new SetDigest();
   readonly #resolved = new Map<string, ResolvedConflict>();
   readonly #settled: ReadonlyMap<string, Settlement>;
@@ -87,6 +95,20 @@ export class Conflicts {
   addOnce(conflict: FoundConflict, sides: readonly MergeSide[] = []): void {
     const id = this.idOf(conflict);
     if (!this.all.some((each) => each.id === id)) this.add(conflict, sides);
+  }
+
+  /** Records a doubt. The merge continues until `raiseDoubts()`, so that it reports all of them at once. */
+  doubt(doubt: Doubt): void {
+    this.#doubts.push(doubt);
+  }
+
+  /** Makes each doubt a conflict, unless the user has accepted this very one. Preferring a side accepts none. */
+  raiseDoubts(): void {
+    for (const { problem, advice, ...subject } of this.#doubts.splice(0)) {
+      const conflict = { kind: 'unproven', ...subject, message: `${problem}: ${advice}`, idText: problem } as const;
+      if (!this.isResolvedIndividually(conflict) || this.sideOf(conflict) !== 'theirs')
+        this.addOnce(conflict, ['theirs']);
+    }
   }
 
   explain(index: number, explanation: Explanation | undefined): void {

@@ -201,6 +201,10 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
   };
   const names = [...columns.map((each) => each.before), ...extra.map(({ name }) => name), ...own.keys()];
   const { schema, name, isPartitioned, isReferenced } = before;
+  const typeOf = (table: Table, column: string) => table.columns.find((each) => each.name === column)!.type;
+  const retyped = columns.flatMap((each) =>
+    typeOf(before, each.before) === typeOf(after, each.after) ? [] : each.before,
+  );
   const isInteger = (column: Column | undefined): boolean => INTEGERS.has(column?.bareType ?? '');
   const isKeyInteger =
     key.length === 1 &&
@@ -215,6 +219,7 @@ function pair(before: Table, after: Table, options: PairOptions): TablePair {
       ...{ schema, name, isPartitioned, isReferenced, columns: names, key, notes },
       alwaysGenerated: alwaysGenerated(before).filter((each) => names.includes(each)),
       ...(readWhole === undefined ? {} : { readWhole }),
+      ...(retyped.length > 0 && { retyped }),
     },
     before: side('before'),
     after: side('after'),

@@ -11,7 +11,7 @@
  * `tables` lists the tables that the script writes, as quoted SQL names.
  */
 import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
-import { arrayLiteral } from '../../postgres/sql-text.ts';
+import { arrayLiteral, literal } from '../../postgres/sql-text.ts';
 
 /**
  * Returns the SQL that a patch script runs first. It disables triggers, rules and foreign key actions if the script's
@@ -72,6 +72,20 @@ BEGIN
       RAISE integrity_constraint_violation USING MESSAGE = format('${VIOLATION}', rule.conname);
     END IF;
   END LOOP;
+END`);
+}
+
+/** Wraps a statement in a block that fails unless the statement processes `count` rows of the table. */
+export function counted(table: Readonly<Record<'schema' | 'name', string>>, statement: string, count: number): string {
+  const message = `rows of ${table.schema}.${table.name} are no longer as expected, so nothing was changed`;
+  return block(`#variable_conflict use_column
+DECLARE " count" int8;
+BEGIN
+  ${statement};
+  GET DIAGNOSTICS " count" = ROW_COUNT;
+  IF " count" <> ${count} THEN
+    RAISE USING MESSAGE = ${literal(message)}, HINT = 'Unless this script has already run, write it again.';
+  END IF;
 END`);
 }
 

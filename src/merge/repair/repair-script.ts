@@ -14,7 +14,7 @@ import { type KeyedTable, lineOf, type PlacedCells, printsAs, sqlOf } from '../c
 import { inBatches, Spool, type SpoolStore } from '../core/spool.ts';
 import { type Column, readCells } from '../core/tables.ts';
 import { COMPARING } from '../diff/compare-databases.ts';
-import { block, constraintsChecked, orphansNoted } from './patch-guards.ts';
+import { block, constraintsChecked, counted, orphansNoted } from './patch-guards.ts';
 
 /** An insert has no `before`, and a delete has no `after`. */
 export interface RepairedRow {
@@ -80,7 +80,7 @@ export class RepairScript {
             : key.length === 0
               ? keylessDeletion(keyed, was, some)
               : changeByKey(keyed, was, is, some);
-        this.#statements.push(counted(keyed, write, some.length));
+        this.#statements.push(counted(table, write, some.length));
       }
       for (const some of key.length === 0 ? inBatches(alike, SCANNED_ROWS) : [])
         await this.#checkCopies(keyed, was ?? is!, some);
@@ -140,21 +140,8 @@ export class RepairScript {
     const line = lineOf(columns.map(({ name }) => `old.${quoteName(name)}`));
     const copies = `FROM ${ownRows(keyed.table)} AS old WHERE ${line} = ANY (${arrayLiteral([...lines])})`;
     const [count] = (await readCells(this.#client, `SELECT count(*) ${copies}`))[0]!;
-    this.#statements.push(counted(keyed, `PERFORM ${copies}`, Number(count)));
+    this.#statements.push(counted(keyed.table, `PERFORM ${copies}`, Number(count)));
   }
-}
-
-/** Wraps a statement in a block that fails unless the statement processes `count` rows. */
-function counted({ table }: KeyedTable, statement: string, count: number): string {
-  const message = `rows of ${table.schema}.${table.name} are no longer as expected, so nothing was changed`;
-  return block(`DECLARE " count" int8;
-BEGIN
-  ${statement};
-  GET DIAGNOSTICS " count" = ROW_COUNT;
-  IF " count" <> ${count} THEN
-    RAISE USING MESSAGE = ${literal(message)}, HINT = 'Unless this script has already run, write it again.';
-  END IF;
-END`);
 }
 
 function insertion({ table }: KeyedTable, columns: readonly Column[], rows: readonly RepairedRow[]): string {

@@ -18,8 +18,8 @@ import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { AlreadyMerged, isSmall } from './already-merged.ts';
 import { isNamed } from '../diff/compare-databases.ts';
 import { compareRows, isInKeyOrder } from '../diff/compare-rows.ts';
-import { Composites } from './composites.ts';
 import { withHint } from '../core/attempt.ts';
+import { Composites } from './altered/composites.ts';
 import { conflictMessage, verbatimMessage } from '../core/conflict-messages.ts';
 import { BOTH_SIDES, type Conflicts } from '../core/conflicts.ts';
 import type { WrittenTable } from './constraints.ts';
@@ -50,7 +50,7 @@ import {
   sumOfRenumbered,
 } from './renumber.ts';
 import type { RetypedColumns } from './altered/retyped-columns.ts';
-import { rejectRepeatedRules, withoutUnlogged } from './reverted-tables.ts';
+import { mayHaveReverted, rejectRepeatedRules, withoutUnlogged } from './reverted-tables.ts';
 import { unmatchedRules, ruleOf } from './rules.ts';
 import { findSameRows, surrogateKeyOf } from './same-rows.ts';
 import { ToolTables } from './tool-tables.ts';
@@ -80,12 +80,20 @@ const SCANNED_CHARACTERS = 8 * 1024 * 1024;
 const OF_USERS = /^(?:P0|42|2F|38|39|0A|08001|HV)/;
 const NOT_RENUMBERED = 'no rows are renumbered because it is unknown which rows came from another merge';
 const NOT_PAIRED = 'too many rows are new to look for those that both branches inserted under different keys';
-const PICKED_UNSURE =
-  'it is unknown which rows an earlier cherry-pick copied: if a branch has since reverted such a row, ' +
-  'the merge does not detect it';
-const APPLIED_ONCE =
-  'the table has no key, and changes that both branches made identically are applied once because an earlier merge ' +
-  'or cherry-pick may have copied them';
+const PICKED_UNSURE = {
+  problem:
+    'it is unknown which rows an earlier cherry-pick copied, so identical changes count as one, and the merge does ' +
+    'not detect that a branch has reverted such a row',
+  advice: 'check the preview, and resolve with theirs if it is correct',
+};
+const MAY_BE_COPIED = {
+  problem: 'the table has no key, and both branches have identical changes, which an earlier merge may have copied',
+  advice: 'resolve with theirs to apply them once',
+};
+const MAY_BE_MIGRATED = {
+  problem: 'the table has no key, and both branches have identical changes, which their shared migration may have made',
+  advice: 'use the once rule to apply them once, or resolve with theirs to apply them twice',
+};
 const APPLIED_TWICE =
   'the table has no key, and changes that both branches made identically are applied twice: ' +
   'use the once rule if they are the same change';
@@ -96,9 +104,10 @@ const DELETES_SKIPPED =
   'the target branch dropped this table, and the source branch deleted rows from it: ' +
   'if the target copied those rows elsewhere, delete them there';
 const RELATION = `SELECT FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $1 AND relname = $2`;
-const NO_OBJECTS =
-  'large objects are not cherry-picked, so a copied OID may refer to a different object in the target ' +
-  'branch, or to none';
+const NO_OBJECTS = {
+  problem: 'large objects are not cherry-picked, so a copied OID may refer to another object, or to none',
+  advice: 'merge the whole branch, or resolve with theirs to copy only the OIDs',
+};
 
 export interface ChangesToMerge {
   readonly sides: MergedSides;
@@ -380,16 +389,22 @@ export class ChangeMerge {
     const hasKey = table.key.length > 0;
     const picked = target && this.#pickedBefore(pair, target);
     const withPicked = picked?.isEmpty === false;
-    if (picked?.isUnsure === true) conflicts.notes.push(`${table.schema}.${table.name}: ${PICKED_UNSURE}`);
+    const subject = { schema: table.schema, table: table.name };
+    if (picked?.isUnsure === true) conflicts.doubt({ ...subject, ...PICKED_UNSURE });
+    const isBaseUnsure = merge.isBaseUnsure === true || picked?.isUnsure === true;
     if (!withPicked && pair.before.parts.length + pair.after.parts.length === 0) return;
     const translate = numbering.translatorOf(pair);
-    const isOnce = this.#isOnce(pair);
+    const isOnce = ruleOf(merge.rules, table) === 'once';
     // A revert that adds a column to the table cannot have been applied before.
     const mayRepeat =
       merge.isUndo !== true || !table.columns.some((name) => newColumns.has(columnKey(table.schema, table.name, name)));
     let skipsEqual = isOnce || (merge.hasPartlyCome === true && mayRepeat);
+    const isOfTool = this.#tools.toolOf(pair) !== undefined;
+    const hasSharedMigration = !hasKey && (await this.#tools.hasSharedRows(pair.afterTable));
     const isCounted =
-      !hasKey && target !== undefined && (skipsEqual || (merge.isUndo !== true && (await isSmall(sides.ours, target))));
+      !hasKey &&
+      target !== undefined &&
+      (skipsEqual || hasSharedMigration || (merge.isUndo !== true && (await isSmall(sides.ours, target))));
     const come = isCounted ? new AlreadyMerged(sides, pair, target, translate) : undefined;
     let hasEqual = false;
     let merging: TableMerge | undefined;
@@ -414,7 +429,12 @@ export class ChangeMerge {
       if (come !== undefined) await role?.actAsOwnerOf(target);
       merging ??= new TableMerge(sides, pair, target, conflicts, {
         ...{ newColumns, converted: retyped.converted, rules: table.columns.map((name) => this.#ruleOf(pair, name)) },
-        isBaseUnsure: merge.isBaseUnsure === true || picked?.isUnsure === true,
+        ...{
+          isBaseUnsure,
+          migrationXids: isOfTool ? { shared: [], sourceOnly: [] } : this.#tools.xids,
+          isUndo: merge.isUndo === true,
+        },
+        countsEqualOnce: isOnce || isOfTool || isBaseUnsure || mayHaveReverted(merge, target),
         conflictAdvice: this.#tools.toolOf(pair)?.conflictAdvice,
         listedRows: merge.listedRows,
         isReviewed: merge.isReviewed === true,
@@ -435,12 +455,15 @@ export class ChangeMerge {
     }
     await fetched;
     if (merging === undefined) return;
-    if (hasEqual && !isOnce && merge.isUndo !== true && picked?.isUnsure !== true)
-      conflicts.notes.push(`${table.schema}.${table.name}: ${skipsEqual ? APPLIED_ONCE : APPLIED_TWICE}`);
+    if (hasEqual && !isOnce && merge.isUndo !== true && !isBaseUnsure) {
+      if (skipsEqual || hasSharedMigration)
+        conflicts.doubt({ ...subject, ...(skipsEqual ? MAY_BE_COPIED : MAY_BE_MIGRATED) });
+      else conflicts.notes.push(`${table.schema}.${table.name}: ${APPLIED_TWICE}`);
+    }
     if (pickedNow !== undefined)
       this.remembered.push({ oid: target!.oid, names: namesOf(target!), picked: pickedNow.remembered(timeZone) });
     for (const { name, bareType } of picks === undefined ? [] : target!.columns) {
-      if (bareType === 'oid') conflicts.notes.push(`${table.schema}.${table.name}.${name}: ${NO_OBJECTS}`);
+      if (bareType === 'oid') conflicts.doubt({ ...subject, column: name, ...NO_OBJECTS });
     }
     yield { pair, merging, changes: undefined };
   }
@@ -651,15 +674,6 @@ export class ChangeMerge {
       hasOld = true;
     }
     return hasOld;
-  }
-
-  #isOnce(pair: TablePair): boolean {
-    const { schema, name, key } = pair.table;
-    const isOnce = ruleOf(this.#context.merge.rules, pair.table) === 'once';
-    if (!isOnce || key.length === 0) return isOnce;
-    const restriction = 'the once rule applies only to tables without a key';
-    const message = `${schema}.${name} has the key (${key.join(', ')}): ${restriction}`;
-    throw new StrataError('bad-request', message);
   }
 
   #ruleOf({ table }: TablePair, column: string): MergeRule | undefined {

@@ -3,6 +3,7 @@
  */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
+import { acceptingDoubts } from '../testing/accepted-doubts.test-data.ts';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { scaled } from '../../../test/extent.ts';
 import { testsVersion, VanillaPostgres } from '../../../test/harness/vanilla.ts';
@@ -102,17 +103,20 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
       });
       const { conflicts } = await merge('both');
       assert.deepEqual(
-        conflicts.map(({ kind, key, column = '', sides }) => [key!['loid'], kind, column, sides.join()].join(' ')),
+        conflicts.map(({ kind, key, column = '', sides }) => [key?.['loid'], kind, column, sides.join()].join(' ')),
         [
           '3 update_missing  ours,theirs',
           '1 update_update content ours,theirs',
           '2 delete_update  ours,theirs',
           '10 insert_exists  ours,theirs',
+          ' unproven  theirs',
         ],
       );
       assert.equal((await objectsOf('both_ours')).length, 5, 'nothing was merged');
       const take = { '1': 'theirs', '2': 'theirs', '3': 'theirs', '10': 'ours' } as const;
-      const settled = new Map(conflicts.map(({ id, key }) => [id, { take: take[key!['loid'] as keyof typeof take] }]));
+      const settled = new Map(
+        conflicts.map(({ id, key }) => [id, { take: take[(key?.['loid'] ?? '1') as keyof typeof take] }]),
+      );
       assert.deepEqual((await merge('both', { settled })).conflicts, []);
       assert.deepEqual(
         (await objectsOf('both_ours')).map(([oid, content]) => [oid, content]),
@@ -138,17 +142,22 @@ for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
         const { conflicts } = await merge('number', { prefer });
         assert.deepEqual(
           conflicts.map(({ kind, key }) => [kind, key]),
-          [['insert_exists', { loid: '10' }]],
+          [
+            ['insert_exists', { loid: '10' }],
+            ['unproven', undefined],
+          ],
         );
         assert.match(conflicts[0]!.message!, /lo_from_bytea\(0, lo_get\(10\)\)/);
       }
-      const picked = await merge('number', { pick: [{ table: 'files', keys: [['2']] }] });
-      assert.match(picked.notes.join(), /files.content: large objects are not cherry-picked/);
+      const pick = [{ table: 'files', keys: [['2']] }];
+      const { accepted } = await acceptingDoubts((settled) => merge('number', { pick, settled }));
+      assert.match(accepted[0]!.message!, /^large objects are not cherry-picked/);
       await run(
         'number_theirs',
         'UPDATE files SET content = lo_from_bytea(0, lo_get(10)) WHERE content = 10; SELECT lo_unlink(10)',
       );
-      assert.match((await merge('number')).notes.join(), /both branches created large object 11 /);
+      const shared = await acceptingDoubts((settled) => merge('number', { settled }));
+      assert.match(shared.accepted[0]!.message!, /^both branches created large objects .* such as 11:/);
       const files = `SELECT encode(lo_get(content), 'escape') FROM files ORDER BY id`;
       assert.deepEqual((await run('number_ours', files)).flat(), ['theirs', 'same', 'ours', 'same']);
     });

@@ -109,11 +109,11 @@ async function applyChanges(
     else wanted.set(oid, cellsAfter(action, present.get(oid)));
   }
   if (shared.length > 0) {
-    const others = shared.length === 1 ? '' : ` and ${shared.length - 1} more`;
-    conflicts.notes.push(
-      `both branches created large object ${shared[0]}${others} with the same content: ` +
-        'rows from both branches now share one object',
-    );
+    conflicts.doubt({
+      ...{ schema: LARGE_OBJECTS.schema, table: LARGE_OBJECTS.name },
+      problem: `both branches created large objects with the same OID and content, such as ${shared[0]}`,
+      advice: 'give them new OIDs in one branch, or resolve with theirs to let the rows of both branches share them',
+    });
   }
   await refuseMissingRoles(ours, [...wanted.values()], conflicts);
   if (conflicts.all.length > 0) return;

@@ -24,6 +24,9 @@ import { BOTH_SIDES, type Conflicts, type FoundConflict } from '../core/conflict
 import { Backfills } from './altered/backfills.ts';
 import { MissingColumns } from './altered/missing-columns.ts';
 import { AmbiguousChanges } from './ambiguous-changes.ts';
+import { EqualChanges, type EqualConflict } from './equal-changes.ts';
+import type { MigrationXids } from './tool-tables.ts';
+import type { MergedSides } from '../core/open-merge.ts';
 import type { WrittenRow, WrittenTable } from './constraints.ts';
 import { KeylessDeletes } from './keyless-deletes.ts';
 import { ListedRows } from '../core/listed-rows.ts';
@@ -47,6 +50,7 @@ import { TableConflicts } from './table-conflicts.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import type { Column, Table } from '../core/tables.ts';
 import {
+  type CellConflict,
   type CellRule,
   decide,
   type Decision,
@@ -76,14 +80,18 @@ const NO_KEY = conflictMessage('noKey');
 const ALREADY_GONE =
   'the source branch deleted or updated this row, and the target branch no longer has it: ' +
   'resolve with ours to skip the deletion';
-const BOTH_VERSIONS = 'the table has no key: if both branches updated the same row, the merge keeps both versions';
+const BOTH_VERSIONS = {
+  problem: 'the table has no key, so if both branches updated the same row, the merge keeps both versions',
+  advice: 'add a key, or resolve with theirs and delete the unwanted versions afterwards',
+};
 const NO_EARLIER_VERSION =
   'the table has no key, and some rows that the reverted commits wrote were changed or deleted later, so their ' +
   'earlier versions would return too: resolve this conflict individually with theirs and delete those versions ' +
   'afterwards, or revert only the other tables';
-const NEW_DEFAULTS =
-  'the branches share no key for this table, so a row that the source branch updated is replaced, ' +
-  'and gets a new default value in this column';
+const NEW_DEFAULTS = {
+  problem: 'the branches share no key for this table, so a row that the source updated loses its value in this column',
+  advice: 'merge the target into the source first, or resolve with theirs to give such rows a new default value',
+};
 
 const CHECK_VIOLATION = '23514';
 const WRITE_SUPPRESSED = conflictMessage('writeSuppressed');
@@ -128,6 +136,10 @@ export interface TableMergeOptions {
    */
   readonly isReviewed: boolean;
   readonly isRevert: boolean;
+  readonly isUndo: boolean;
+  /** True if identical changes of both sides count as one, whatever has made them. */
+  readonly countsEqualOnce: boolean;
+  readonly migrationXids: MigrationXids;
   readonly spools: SpoolStore;
   /** Receives each write, if the merge produces a repair script. */
   readonly repair: RepairScript | undefined;
@@ -141,7 +153,6 @@ export class TableMerge {
   readonly #target: Table;
   readonly #keyed: KeyedTable;
   readonly #rules: ResolutionPolicy['rules'];
-  readonly #isBaseUnsure: boolean;
   readonly #conflicts: Conflicts;
   /** The index of each compared column in the target's columns, or undefined if the target lacks it. */
   readonly #places: readonly (number | undefined)[];
@@ -183,10 +194,11 @@ export class TableMerge {
   readonly #digest: SetDigest | undefined;
   readonly #told: TableConflicts;
   /**
-   * Collects notes on changes that merge without a conflict but may be wrong. Undefined for a migration tool's
+   * Finds changes that merge without a row conflict but may be wrong. Undefined for a migration tool's
    * bookkeeping table, which has its own hints.
    */
   readonly #ambiguous: AmbiguousChanges | undefined;
+  readonly #equal: EqualChanges | undefined;
   readonly #backfills: Backfills;
   /**
    * Runs statements with the search path of the table's owner. It is needed for statements that can call user-defined
@@ -194,13 +206,7 @@ export class TableMerge {
    */
   readonly #withPath: WithPath;
 
-  constructor(
-    sides: { readonly base: Client; readonly ours: Client },
-    pair: TablePair,
-    target: Table,
-    conflicts: Conflicts,
-    options: TableMergeOptions,
-  ) {
+  constructor(sides: MergedSides, pair: TablePair, target: Table, conflicts: Conflicts, options: TableMergeOptions) {
     this.#client = sides.ours;
     this.#withPath = withOwnersPath(sides.ours, target);
     this.#pair = pair;
@@ -236,11 +242,12 @@ export class TableMerge {
     });
     this.#rules = new Map(rules);
     const compared = { inTarget: columns.map((_, at) => this.#columnAt(at)), onlyIn: this.#onlyIn, rules: this.#rules };
-    if (options.conflictAdvice === undefined)
+    if (options.conflictAdvice === undefined) {
       this.#ambiguous = new AmbiguousChanges(sides, pair, this.#keyed, compared);
-    this.#backfills = new Backfills(sides, pair, target, compared);
+      if (!options.countsEqualOnce) this.#equal = new EqualChanges(sides, pair, this.#keyed, compared, options);
+    }
+    this.#backfills = new Backfills(sides, pair, target, compared, options.migrationXids.sourceOnly);
     this.#missing = new MissingColumns(sides.base, pair, target);
-    this.#isBaseUnsure = options.isBaseUnsure;
     this.counts = { schema: target.schema, name: target.name, inserted: 0, updated: 0, deleted: 0 };
     this.#listed = new ListedRows(columns, this.#keyAt, options.listedRows ?? 0);
     if (options.isReviewed) this.#digest = new SetDigest();
@@ -262,9 +269,9 @@ export class TableMerge {
 
   async apply(changes: readonly MergedChange[]): Promise<void> {
     await this.#missing.see(changes);
+    await this.#backfills.see(changes);
     if (this.#keyAt.length === 0) return this.#applyWhole(changes);
     this.#ambiguous?.seeChanges(changes);
-    await this.#backfills.see(changes);
     const left = await this.#updateUntouched(changes);
     for (let at = 0; at < left.length; at += BATCH_ROWS) await this.#applyBatch(left.slice(at, at + BATCH_ROWS));
   }
@@ -283,15 +290,15 @@ export class TableMerge {
     await this.#deleteWhole();
     this.#skipRemoved();
     this.#refuseBothVersions();
-    this.#noteReplacedRows();
+    this.#doubtReplacedRows();
     const inserted = () => this.#insertedRows();
     await this.#told.explainGone(inserted);
     await this.#place();
     for (const spool of [this.#writtenRows, this.#goneRows, this.#heldBack]) spool.flush();
     if (this.#digest !== undefined) this.counts.digest = this.#digest.text();
     await this.#told.explainNotUnique();
-    this.#conflicts.notes.push(...((await this.#ambiguous?.notes(inserted, this.#isBaseUnsure)) ?? []));
-    if (this.#conflicts.all.length === 0) this.#conflicts.notes.push(...(await this.#backfills.notes(inserted)));
+    await this.#ambiguous?.report(inserted, this.#conflicts);
+    if (this.#conflicts.all.length === 0) await this.#backfills.report(inserted, this.counts, this.#conflicts);
   }
 
   /** Reads the written rows back now if they take more than `characters` of memory. Returns what they still take. */
@@ -395,17 +402,21 @@ export class TableMerge {
       return;
     }
     const statements: Statement[] = [];
-    for (const given of changes) {
+    const rows = changes.flatMap((given) => {
       const found = present.get(JSON.stringify(this.#keyOfChange(given)));
       const change = given.isPicked === true ? this.#withKnownCells(given, found) : given;
       const row = change.kind === 'insert' ? change.after : change.before;
-      if (found === undefined && this.#isOnlyFilled(change)) continue;
+      if (found === undefined && this.#isOnlyFilled(change)) return [];
       const isOther = (place: number | undefined, at: number): place is undefined =>
         place === undefined || (this.#isNew[at]! && change.kind !== 'insert');
       // Build the target's row for comparison. For a column that the target did not have before the merge, use the
       // value from the change itself, so that the target does not appear to have changed it.
       const ours = found && this.#places.map((place, at) => (isOther(place, at) ? row[at]! : found[place]!));
-      const { action, conflicts } = this.#decide(change, ours);
+      return { change, row, found, ours };
+    });
+    const equal = await this.#equal?.conflictsOf(rows);
+    for (const { change, row, found, ours } of rows) {
+      const { action, conflicts } = this.#decide(change, ours, equal?.get(change));
       for (const conflict of conflicts) {
         const index = this.#conflicts.add(conflict, BOTH_SIDES);
         this.#told.explainRow(index, change, ours);
@@ -413,6 +424,7 @@ export class TableMerge {
         if (isGone) this.#told.isGone(index, change);
       }
       this.#ambiguous?.seeRow(change, ours);
+      this.#backfills.seeRow(change, ours);
       if (conflicts.length > 0) this.#holdBack(change);
       if (conflicts.length > 0 || action.kind === 'none') continue;
       if (action.kind === 'insert') {
@@ -459,8 +471,13 @@ export class TableMerge {
   #decide(
     change: MergedChange,
     ours: Cells | undefined,
+    equal: readonly EqualConflict[] = [],
   ): { readonly action: Decision['action']; readonly conflicts: readonly FoundConflict[] } {
-    const { action, conflicts, ruled = [] } = decide(change, ours, { rules: this.#rules });
+    const { action, conflicts: unequal, ruled = [] } = decide(change, ours, { rules: this.#rules });
+    const conflicts: (CellConflict & Partial<EqualConflict>)[] = [
+      ...unequal,
+      ...equal.filter(({ column }) => unequal.every((each) => each.column !== column)),
+    ];
     for (const column of ruled) {
       if (this.#onlyIn[column] === undefined) this.counts.ruledCells = (this.counts.ruledCells ?? 0) + 1;
     }
@@ -468,8 +485,8 @@ export class TableMerge {
     const left: FoundConflict[] = [];
     const rules = new Map(this.#rules);
     let prefer: ResolutionPolicy['prefer'];
-    for (const { kind, column } of conflicts) {
-      const why = column === undefined ? undefined : this.#rules.get(column)?.whyUnsure;
+    for (const { kind, column, why: cause } of conflicts) {
+      const why = cause ?? (column === undefined ? undefined : this.#rules.get(column)?.whyUnsure);
       const conflict = this.#told.describe(kind, change.source ?? change, ours, column, why);
       const settlement = this.#conflicts.resolutionOf(conflict);
       if (settlement === undefined) left.push(conflict);
@@ -779,14 +796,14 @@ export class TableMerge {
     if (!isAccepted) this.#conflicts.add(conflict, ['theirs']);
   }
 
-  /** Adds the notes for a table without a key, in which an update appears as a delete and an insert. */
-  #noteReplacedRows(): void {
+  /** In a table without a key, an update appears as a delete and an insert. */
+  #doubtReplacedRows(): void {
     if (this.#keyAt.length > 0 || this.#placed.length === 0) return;
-    const table = `${this.#target.schema}.${this.#target.name}`;
-    if (this.#isAnyDeleteMissing && !this.#isRevert) this.#conflicts.notes.push(`${table}: ${BOTH_VERSIONS}`);
+    const subject = { schema: this.#target.schema, table: this.#target.name };
+    if (this.#isAnyDeleteMissing && !this.#isRevert) this.#conflicts.doubt({ ...subject, ...BOTH_VERSIONS });
     const uncompared = this.#target.columns.filter(({ name }) => !this.#pair.table.columns.includes(name));
     for (const { name } of this.counts.deleted > 0 ? uncompared : [])
-      this.#conflicts.notes.push(`${table}.${name}: ${NEW_DEFAULTS}`);
+      this.#conflicts.doubt({ ...subject, column: name, ...NEW_DEFAULTS });
   }
 
   async #executeAll(statements: readonly Statement[]): Promise<Statement[]> {

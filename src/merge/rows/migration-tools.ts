@@ -30,6 +30,8 @@ export interface ToolTable {
   readonly identity: (row: NamedCells) => Cells;
   /** The column that names a migration. Absent if the rows are not migrations. */
   readonly migration?: string;
+  /** How many transactions before the last write of its row a migration can run, if the tool records it separately. */
+  readonly recordedAfter?: number;
   /**
    * The columns whose values differ between two runs of the same migration, such as timestamps. A merge leaves the
    * target's values in them unchanged.
@@ -127,6 +129,7 @@ const TOOL_TABLES: readonly ToolTable[] = [
     columns: ['id', 'checksum', 'migration_name', 'finished_at', 'rolled_back_at'],
     identity: by('migration_name', 'rolled_back_at'),
     migration: 'migration_name',
+    recordedAfter: 2,
     incidental: ['started_at', 'finished_at', 'rolled_back_at', 'applied_steps_count', 'logs'],
     conflictAdvice: differentFiles('change migration_name'),
     notes: ({ theirs }) =>
@@ -184,6 +187,7 @@ const TOOL_TABLES: readonly ToolTable[] = [
     ],
     identity: (row) => by('type', ...(row['version'] === null ? ['description', 'checksum'] : ['version']))(row),
     migration: 'script',
+    recordedAfter: 1,
     incidental: ['installed_by', 'installed_on', 'execution_time'],
     conflictAdvice: differentFiles('change the version and the script name'),
     notes: ({ theirs }) =>

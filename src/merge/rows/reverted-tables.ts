@@ -52,6 +52,11 @@ async function unloggedOnlyIn(client: Client, other: Client): Promise<Name[]> {
   return oids.length === 0 ? [] : (await other.query<Name>(LOGGED, [oids])).rows;
 }
 
+/** Returns true if an earlier revert of the same commits has written the table. */
+export function mayHaveReverted({ earlierReverts = [] }: RowMerge, { oid }: Table): boolean {
+  return earlierReverts.some(({ tableOids }) => tableOids?.includes(oid) !== false);
+}
+
 /** Rejects the rules that change a row each time, if an earlier revert may have written the same rows. */
 export function rejectRepeatedRules({ rules, earlierReverts }: RowMerge, table: Table): void {
   const earlier = earlierReverts?.find(({ tableOids }) => tableOids?.includes(table.oid) !== false);

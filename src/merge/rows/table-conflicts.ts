@@ -151,7 +151,9 @@ export class TableConflicts {
     const differing = columns.filter((_, at) => row[at] !== other[at]).join(', ');
     const parts = [
       ...(followed.length > 0 ? [`after renumbering, ${followed.join(', and ')}`] : []),
-      ...(followed.length === 0 && kind in DIFFERENCES ? [`${DIFFERENCES[kind]} ${differing}`] : []),
+      ...(followed.length === 0 && kind in DIFFERENCES && differing !== ''
+        ? [`${DIFFERENCES[kind]} ${differing}`]
+        : []),
       ...[message, this.#advice].filter((part) => part !== undefined),
     ];
     const { base, theirs } = this.describe(

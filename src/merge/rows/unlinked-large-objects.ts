@@ -4,6 +4,7 @@
  */
 import type { Client } from 'pg';
 import { arrayLiteral, ownRows, quoteName } from '../../postgres/sql-text.ts';
+import type { Doubt } from '../core/conflicts.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import { readCells, readJson } from '../core/tables.ts';
 import type { MergeRole } from '../core/user-privileges.ts';
@@ -27,21 +28,22 @@ const OID_COLUMNS = `SELECT json_build_object(
   ORDER BY nspname, relname, attnum`;
 
 /**
- * Returns notes on rows that reference a large object which one side has unlinked. Call it after the rows are merged
+ * Finds rows that reference a large object which one side has unlinked. Call it after the rows are merged
  * and before the large objects are. `changed` has the large objects that the source may have changed.
  */
-export async function notesOnLostObjects(
+export async function doubtsOnLostObjects(
   { base, theirs, ours }: MergedSides,
   changed: Oids,
   tables: readonly WrittenTable[],
   role: MergeRole | undefined,
-): Promise<string[]> {
-  const notes: string[] = [];
-  const note = ({ schema, name }: Pick<OidColumn, 'schema' | 'name'>, column: string, oid: string, side: string) =>
-    notes.push(
-      `${schema}.${name}.${column}: a row references large object ${oid}, which the ${side} branch unlinked: ` +
-        'update or delete the rows that reference unlinked objects',
-    );
+): Promise<Doubt[]> {
+  const doubts: Doubt[] = [];
+  const doubt = ({ schema, name }: Pick<OidColumn, 'schema' | 'name'>, column: string, oid: string, side: string) =>
+    doubts.push({
+      ...{ schema, table: name, column },
+      problem: `a row references large object ${oid}, which the ${side} branch unlinked`,
+      advice: 'update or delete the rows that reference unlinked objects, or resolve with theirs to keep them',
+    });
   const referenced = async (table: Omit<OidColumn, 'column'>, column: string, condition: string) => {
     await role?.actAsOwnerOf(table);
     const text = `SELECT DISTINCT ${quoteName(column)} FROM ${ownRows(table)} AS c
@@ -59,19 +61,19 @@ export async function notesOnLostObjects(
       each.column,
       `${quoteName(each.column)} = ANY (${arrayLiteral(unlinked)}::oid[])`,
     );
-    if (oid !== undefined) note(each, each.column, oid, 'source');
+    if (oid !== undefined) doubt(each, each.column, oid, 'source');
   }
   for (const written of tables) {
     for (const { name } of written.table.columns.filter(({ bareType }) => bareType === 'oid')) {
       for (const condition of writtenRows(written)) {
         const [oid] = await unlinkedIn(ours, base, await referenced(written.table, name, condition));
         if (oid === undefined) continue;
-        note(written.table, name, oid, 'target');
+        doubt(written.table, name, oid, 'target');
         break;
       }
     }
   }
-  return notes;
+  return doubts;
 }
 
 /** Returns the large objects among `oids` that `side` has unlinked since the merge base. */

@@ -23,7 +23,7 @@ type Name = Pick<Table, 'schema' | 'name'>;
  */
 export type AssumesValues = (table: Table | undefined, column?: string) => Promise<boolean>;
 
-interface Compared {
+export interface Compared {
   readonly base: Client;
   readonly ours: Client;
   readonly role: MergeRole | undefined;
@@ -116,7 +116,7 @@ export async function heirsOf(client: Client, { schema, name }: Name): Promise<N
  * Returns true if the target has inserted or updated values in the column since the merge base, or in any column of the
  * table if `column` is omitted.
  */
-async function hasNewValues(clients: Compared, of: Name, column?: string): Promise<boolean> {
+export async function hasNewValues(clients: Compared, of: Name, column?: string): Promise<boolean> {
   const { base, ours, role, assumesValues } = clients;
   await role?.actAsOwnerOf(of);
   const [[before], [now]] = await Promise.all([readNamed(base, [of]), readNamed(ours, [of])]);

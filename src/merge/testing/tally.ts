@@ -8,7 +8,7 @@ import assert from 'node:assert/strict';
  * The outcome of a round that did not simply succeed:
  *
  * - `wrong`: the merge succeeded, and its result differs from the oracle's.
- * - `noted`: the result differs, but a note says that a backfill did not reach the other side's rows.
+ * - `noted`: the result differs, but an accepted conflict says that a backfill did not reach the other side's rows.
  * - `rejected`: the merge reported a conflict, although Postgres can run both sides' statements.
  * - `required`: the merge reported a conflict, and the oracle shows that one side drops values that the other side
  *   wrote. A merge must not discard those without a resolution. After resolving for the drop, the result equals the

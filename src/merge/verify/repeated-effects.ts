@@ -1,9 +1,10 @@
 /**
- * Builds merge notes on effects that may occur twice: a migration that ran on both branches, and triggers or rules that
+ * Finds effects that may occur twice: a migration that ran on both branches, and triggers or rules that
  * fire again for the merged rows.
  */
 import type { Client } from 'pg';
 import { quoteName } from '../../postgres/sql-text.ts';
+import type { Conflicts } from '../core/conflicts.ts';
 import { readCells, type Table } from '../core/tables.ts';
 import type { ChangeMerge } from '../rows/merge-changes.ts';
 import { SHARED_MIGRATION } from '../rows/tool-tables.ts';
@@ -12,19 +13,21 @@ import { SHARED_MIGRATION } from '../rows/tool-tables.ts';
  * Selects the triggers and rules that fire even though the merge sets `session_replication_role = replica`. A trigger
  * of a partitioned table is listed only once, because its copies on the partitions have the same name.
  */
-const FIRING = `SELECT DISTINCT root, format('%s %I', kind, name)
+const FIRING = `SELECT DISTINCT root, format('%s %I', kind, name), enabled
   FROM unnest($1::oid[]) AS root, LATERAL (SELECT root UNION SELECT relid FROM pg_partition_tree(root)) AS parts (part),
     LATERAL (
-      SELECT 'trigger', tgname FROM pg_trigger WHERE tgrelid = part AND tgenabled IN ('A', 'R') AND NOT tgisinternal
+      SELECT 'trigger', tgname, tgenabled FROM pg_trigger
+      WHERE tgrelid = part AND tgenabled IN ('A', 'R') AND NOT tgisinternal
       UNION ALL
-      SELECT 'rule', rulename FROM pg_rewrite WHERE ev_class = part AND ev_enabled IN ('A', 'R')
-    ) AS found (kind, name)
+      SELECT 'rule', rulename, ev_enabled FROM pg_rewrite WHERE ev_class = part AND ev_enabled IN ('A', 'R')
+    ) AS found (kind, name, enabled)
   ORDER BY 1, 2`;
 
-export async function notesOnFiredTriggers(
+export async function checkFiredTriggers(
   ours: Client,
   rows: Pick<ChangeMerge, 'tables' | 'written'>,
-): Promise<string[]> {
+  conflicts: Conflicts,
+): Promise<void> {
   const changed = rows.tables.filter(({ inserted, updated, deleted }) => inserted + updated + deleted > 0);
   const names = new Set(changed.map(({ schema, name }) => quoteName(schema, name)));
   const tables = new Map(
@@ -33,13 +36,18 @@ export async function notesOnFiredTriggers(
     ),
   );
   const found = tables.size === 0 ? [] : await readCells(ours, FIRING, [[...tables.keys()]]);
-  return found.map(([oid, trigger]) => {
-    const { schema, name } = tables.get(oid!)!;
-    return (
-      `${schema}.${name}: ${trigger} is enabled for replicas, so it also applies to merged rows: ` +
-      'if it fired in the source branch too, check for duplicate effects'
-    );
-  });
+  for (const [oid, trigger, enabled] of found) {
+    const { schema, name: table } = tables.get(oid!)!;
+    if (enabled === 'R') {
+      conflicts.notes.push(`${schema}.${table}: ${trigger} is enabled for replicas, so it applies to merged rows`);
+      continue;
+    }
+    conflicts.doubt({
+      ...{ schema, table },
+      problem: `${trigger} is always enabled, so it can repeat effects that the merged rows already include`,
+      advice: 'disable it for the merge, or resolve with theirs if it may fire again',
+    });
+  }
 }
 
 /**

@@ -47,7 +47,7 @@ test("a merge runs functions with the table owner's search path, and errors name
       `ALTER TABLE posts ADD CHECK (slug(title) <> ''); TRUNCATE lines`,
     `ALTER TABLE lines ENABLE ALWAYS TRIGGER noted`,
   );
-  assert.deepEqual((await branches.merge('path')).conflicts, []);
+  assert.deepEqual((await branches.mergeAccepting('path')).conflicts, []);
   assert.equal(await branches.run('main', 'SELECT slug FROM posts ORDER BY id; TABLE gone'), 'a\ne\nx');
   await sides('refusing', `INSERT INTO lines VALUES ('kept')`, 'TRUNCATE lines');
   assert.match(await refusal('refusing', {}), /^409 Postgres rejected the rows of public.lines.*it is kept.*noted\(\)/);

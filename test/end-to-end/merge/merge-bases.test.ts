@@ -242,12 +242,12 @@ test(
         );
         const expected = merged.flatMap(({ value }, id) => (value === null ? [] : [`(${id},${value})`])).join(' ');
         steps.push(`${source} into ${into}: ${ids.join()}`);
-        const { conflicts, notes } = await branches.merge(source, { into, ...pick });
+        const { conflicts, accepted } = await branches.mergeAccepting(source, { into, ...pick });
         await branches.assertIndexesIntact(into);
         const isRight = conflicts.length === 0 && (await rowsOf(into, table)) === expected;
-        if (notes.length === 0)
+        if (accepted.length === 0)
           assert(isRight, [`seed ${seed}`, ...steps, JSON.stringify(conflicts), await rowsOf(into, table)].join('\n'));
-        if (notes.length === 0) sure++;
+        if (accepted.length === 0) sure++;
         else unsure++;
         if (!isRight) break;
         known.set(into, merged);

@@ -95,7 +95,7 @@ test("deferred triggers of a multi-database merge run with an owner's privileges
   await branches.run('main', 'ALTER DATABASE billing SET default_transaction_isolation = serializable');
   await branches.create('triggers');
   for (const database of DATABASES) await branches.run('triggers', 'INSERT INTO triggering VALUES (1)', database);
-  await branches.merge('triggers');
+  await branches.mergeAccepting('triggers');
   for (const database of DATABASES) {
     assert.equal(await branches.run('main', 'SELECT role FROM ran', database), 'stratadb_owner, read committed');
   }
@@ -104,7 +104,7 @@ test("deferred triggers of a multi-database merge run with an owner's privileges
     await branches.run('main', "INSERT INTO ran VALUES ('refuse')", database);
     await branches.run('triggers', 'INSERT INTO triggering VALUES (2)', database);
   }
-  await assert.rejects(branches.merge('triggers'), /CONFLICT.*nothing was merged: not this one/);
+  await assert.rejects(branches.mergeAccepting('triggers'), /CONFLICT.*nothing was merged: not this one/);
   for (const database of DATABASES) {
     assert.equal(await branches.run('main', 'SELECT id FROM triggering', database), '1');
     assert.equal(await branches.run('main', 'SELECT count(*) FROM pg_prepared_xacts', database), '0');

@@ -63,7 +63,8 @@ class Batch {
   readonly #tally: Tally;
   /** The statements that Postgres accepted, by schema. */
   readonly #done = new Map<string, string[]>();
-  readonly #notes: string[] = [];
+  /** The schemas in which the test has accepted a conflict about a backfill. */
+  readonly #unfilled = new Set<string>();
 
   constructor(schemas: readonly Migrations[], tally: Tally) {
     this.schemas = schemas;
@@ -108,8 +109,10 @@ class Batch {
    */
   async merge(source: string, into: string, options: MergedInto = {}, migration?: Migration): Promise<void> {
     for (;;) {
-      const { conflicts, notes } = await branches.merge(source, { into, ...options });
-      if (conflicts.length === 0) return void this.#notes.push(...notes);
+      const { conflicts, accepted } = await branches.mergeAccepting(source, { into, ...options });
+      for (const each of accepted)
+        if (each.message!.includes('filled this column')) this.#unfilled.add(each.schema_name);
+      if (conflicts.length === 0) return;
       const names = conflicts.map((each) => /\bs\d+\b/.exec(`${each.schema_name} ${each.message}`)?.[0]);
       assert(!names.includes(undefined), JSON.stringify(conflicts));
       const [settle, failed] = [{ ...options.settle }, new Set<string>()];
@@ -133,8 +136,7 @@ class Batch {
     for (const { name } of this.schemas) {
       const difference = differenceOf(actual.get(name), expected.get(name));
       if (difference === undefined) continue;
-      const isNoted = this.#notes.some((note) => note.startsWith(`${name}.`) && note.includes('added and filled'));
-      this.fail(isNoted ? 'noted' : 'wrong', name, `${what}\n${difference}`);
+      this.fail(this.#unfilled.has(name) ? 'noted' : 'wrong', name, `${what}\n${difference}`);
     }
   }
 }

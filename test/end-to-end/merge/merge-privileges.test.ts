@@ -5,7 +5,7 @@ import { NO_PASSWORD } from '../../../src/compute/admin/admin.ts';
 import { MergedBranches } from './merged-branches.ts';
 import { startShop } from './shop.ts';
 
-const { platform, uriOf, create, merge } = await startShop();
+const { platform, uriOf, create, merge, mergeAccepting } = await startShop();
 
 test('user code in tables never runs as a superuser during a diff or merge', async () => {
   await platform.psql(
@@ -81,7 +81,7 @@ test("user code deferred to a merge's commit runs with user privileges", async (
       `ALTER TABLE made_at_a_commit OWNER TO ${left}`,
   );
   await admin.end();
-  assert.deepEqual((await merge('later')).conflicts, []);
+  assert.deepEqual((await mergeAccepting('later')).conflicts, []);
   assert.equal(await platform.psql('SELECT * FROM ran ORDER BY step'), 'deferred trigger|t|f\nheld cursor|t|f');
   assert.equal(
     await platform.psql(
@@ -145,7 +145,7 @@ test('a merge writes each table as its owner, so that table code gains no privil
     has_schema_privilege('clerk', 'attic', 'USAGE'), relforcerowsecurity
     FROM pg_class WHERE oid = 'desk.notes'::regclass`;
   assert.equal(await platform.psql(rights), 'f|f|t');
-  assert.deepEqual((await merge('clerks')).conflicts, []);
+  assert.deepEqual((await mergeAccepting('clerks')).conflicts, []);
   assert.equal(await platform.psql(rights), 'f|f|t');
   const refused = await platform.psql(
     `SELECT place, who, count(DISTINCT statement) FROM desk.refused GROUP BY 1, 2 ORDER BY 1, 2`,
@@ -260,7 +260,7 @@ test("deferred triggers see all merged rows, and run as their table's owner", as
   );
   const gates = await create('gates');
   await platform.psql('INSERT INTO gate.first VALUES (1); INSERT INTO gate.second VALUES (1)', gates);
-  assert.deepEqual((await merge('gates')).conflicts, []);
+  assert.deepEqual((await mergeAccepting('gates')).conflicts, []);
   assert.equal(await platform.psql('SELECT * FROM gate.first_ran, gate.second_ran'), 'stratadb_owner|t|guard|t');
 });
 

@@ -6,7 +6,7 @@ import type { MergeAnswer } from '../../../src/api/v2/merges.ts';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
 import { counts, kinds, startShop } from './shop.ts';
 
-const { platform, uriOf, create, merge } = await startShop();
+const { platform, uriOf, create, merge, mergeAccepting } = await startShop();
 
 test('undoing a merge reverts its rows and schema changes, and preserves later writes', async () => {
   const main = await uriOf('main');
@@ -135,7 +135,11 @@ test('a cherry-pick applies single rows, and the next merge applies the rest', a
     ],
   );
   await pick('--table', 'log');
-  await merge('seventh');
+  const { accepted } = await mergeAccepting('seventh');
+  assert.deepEqual(
+    accepted.map(({ table_name: table }) => table),
+    ['log'],
+  );
   assert.equal(await platform.psql("SELECT count(*) FROM log WHERE line = 'picked'", main), '1');
   assert.equal(await platform.psql(shown('title'), main), 'picked|7\npicked|7');
 });
@@ -178,10 +182,14 @@ test('the sum rule counts each increment once across cherry-picks, merges and an
   // Deleting the branch `liked-too` must not erase the record that rows were cherry-picked from it. The next merge with
   // the `sum` rule must report a conflict instead of adding the same increment twice.
   await branches.remove('liked-too');
-  const [unsure, ...others] = (await branches.merge('liked', { rules })).conflicts;
+  const [unsure, doubt, ...others] = (await branches.merge('liked', { rules })).conflicts;
   assert.deepEqual([unsure?.kind, unsure?.key, others], ['update_update', { id: '1' }, []]);
   assert.match(unsure!.message!, /another merge may already have applied/);
-  assert.equal(await after('liked', { settle: { [unsure!.id]: { value: '7' } } }), '7 1111 1103');
+  assert.match(doubt!.message!, /^the merge base is older/);
+  assert.equal(
+    await after('liked', { settle: { [unsure!.id]: { value: '7' }, [doubt!.id]: { take: 'theirs' } } }),
+    '7 1111 1103',
+  );
   for (const branch of ['main', 'liked']) await add(branch, 1, 'id = 1');
   assert.equal(await after('liked'), '9 1111 1103');
   await branches.delete('liked');

@@ -4,6 +4,8 @@
  */
 import assert from 'node:assert/strict';
 import type { MergeAnswer, MergeOptions } from '../../../src/api/v2/merges.ts';
+import type { RowDifference } from '../../../src/api/v2/diffs.ts';
+import { acceptingDoubts } from '../../../src/merge/testing/accepted-doubts.test-data.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { corruptIndexesOf } from '../../harness/schema-contents.ts';
 import type { AnyPlatform } from '../platform/deployment.ts';
@@ -63,12 +65,25 @@ export class MergedBranches {
    * preceding LSN. The restore moves the branch to a new timeline.
    */
   async restoreAfter(name: string, meanwhile: string): Promise<void> {
-    const id = this.#ids.get(name);
     const lsn = await this.run(name, 'SELECT pg_current_wal_flush_lsn()');
     await this.run(name, meanwhile);
-    const body = { source_branch_id: id, source_lsn: lsn, preserve_under_name: `${name} ${lsn}` };
+    await this.restore(name, lsn);
+  }
+
+  async restore(name: string, lsn: string): Promise<void> {
+    const id = this.#ids.get(name);
+    const body = { source_branch_id: id, source_lsn: lsn };
     const restored = await this.#platform.api('POST', `${this.#project}/branches/${id}/restore`, body);
     assert.equal(restored.status, 200, JSON.stringify(restored.body));
+  }
+
+  async diff(name: string): Promise<RowDifference> {
+    const { status, body } = await this.#platform.api(
+      'GET',
+      `${this.#project}/branches/${this.#ids.get(name)}/compare_rows`,
+    );
+    assert.equal(status, 200, JSON.stringify(body));
+    return body as RowDifference;
   }
 
   async suspend(name: string): Promise<void> {
@@ -113,6 +128,13 @@ export class MergedBranches {
     const { status, body } = await this.ask(source, options);
     assert(status === 200 || (body as Partial<MergeAnswer>).conflicts !== undefined, JSON.stringify(body));
     return body as MergeAnswer;
+  }
+
+  /** Merges `source`, and accepts each conflict of the kind `unproven`. */
+  mergeAccepting(source: string, options: MergedInto = {}) {
+    return acceptingDoubts((settled) =>
+      this.merge(source, { ...options, settle: { ...options.settle, ...Object.fromEntries(settled) } }),
+    );
   }
 
   /** Sends a merge request, and returns the response whatever its status. */

@@ -2,6 +2,7 @@
 import { after } from 'node:test';
 import type { MergeAnswer } from '../../../src/api/v2/merges.ts';
 import { TestPlatform } from '../../harness/platform.ts';
+import { MergedBranches } from './merged-branches.ts';
 
 const SCHEMA = `
   CREATE TABLE customers (id int PRIMARY KEY, name text, email text UNIQUE, visits int DEFAULT 0,
@@ -29,7 +30,10 @@ export async function startShop() {
     return uriOf(name);
   };
   const merge = (...args: string[]) => platform.cliJson<MergeAnswer>(['branches', 'merge', ...args]);
-  return { platform, uriOf, create, merge };
+  /** Merges, and accepts each conflict of the kind `unproven`. */
+  const mergeAccepting = async (source: string, into = 'main') =>
+    (await MergedBranches.of(platform)).mergeAccepting(source, { into });
+  return { platform, uriOf, create, merge, mergeAccepting };
 }
 
 export const counts = ({ tables }: MergeAnswer) =>

@@ -14,7 +14,7 @@ import { withComparedBranches } from '../../diff/branch-rows.ts';
 import { collectRows, readRowDifference } from '../../diff/row-difference.ts';
 import type { PointOfBranch } from '../../history/past-branches.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
-import { findBase } from '../merge-base.ts';
+import { findBase } from '../../diff/merge-base.ts';
 import type { MergeParts } from '../merge-parts.ts';
 import { readRowWriters, readScriptWrites } from '../row-writers.ts';
 import { outsideRoleOf } from './outside-script.ts';

@@ -1,115 +1,173 @@
 /**
- * Builds notes on a column that one side added and backfilled. The merge cannot repeat the backfill statement, so the
- * other side's new rows have the column's initial value.
+ * Finds the backfills of one side that have missed the other side's writes. The merge cannot repeat the statement, so
+ * new rows would lack their value, and updated rows could keep one that was computed from their old cells.
+ *
+ * A column counts as backfilled if most old rows got a value. It must be new, or a recorded migration must have
+ * written it. Fewer values are taken for an application's writes.
  */
 import type { Client } from 'pg';
-import type { Cells, RowChange } from '../../../api/row-comparison.ts';
-import { ownRows, quoteName } from '../../../postgres/sql-text.ts';
+import type { Cells, MergedTable, MergeSide, RowChange } from '../../../api/row-comparison.ts';
+import { arrayLiteral, ownRows, quoteName } from '../../../postgres/sql-text.ts';
+import { hasOldFile, oldCellOf } from '../../core/added-column-values.ts';
+import type { Conflicts } from '../../core/conflicts.ts';
+import type { MergedSides } from '../../core/open-merge.ts';
 import { lineOf } from '../../core/row-statements.ts';
 import { readCells, type Table } from '../../core/tables.ts';
-import type { TablePair } from '../../diff/table-pairs.ts';
+import { compareRows } from '../../diff/compare-rows.ts';
+import { pairTables, type TablePair, WHOLE } from '../../diff/table-pairs.ts';
 import type { ComparedColumns } from '../ambiguous-changes.ts';
 
-/**
- * The number of target rows to sample to see whether a new column was backfilled, because the merge does not read the
- * target's table in full.
- */
+/** The number of target rows that show whether a new column was backfilled. The table is not read in full. */
 const SAMPLED_ROWS = 1000;
 
-/**
- * Tracks the backfill of a column that the merge's source added. `filledCount` is the number of existing rows in which
- * the source set a value.
- */
+/** Tracks the source's updates of a column. */
 interface SourceColumn {
   readonly at: number;
+  readonly isNew: boolean;
+  /** For a new column, the value of the rows that were not filled. */
   initial?: Cells[number];
   filledCount: number;
+  first?: Cells[number];
+  /** True if the rows got different values, which may therefore depend on their other cells. */
+  isComputed?: true;
+  /** True if the target has updated one of the filled rows. */
+  isOutdated?: true;
 }
 
 export class Backfills {
-  readonly #sides: { readonly base: Client; readonly ours: Client };
+  readonly #sides: MergedSides;
   readonly #pair: TablePair;
   readonly #target: Table;
+  readonly #migrationXids: readonly string[];
   readonly #ofSource: SourceColumn[] = [];
-  /**
-   * The positions of the columns that the target added and that still have to be checked for a backfill, by sampling
-   * their values.
-   */
-  readonly #ofTarget: number[] = [];
-  readonly #notes: string[] = [];
-  #deletedCount = 0;
+  /** For each column that the target added, by position, what its sample shows. Undefined until it is sampled. */
+  readonly #ofTarget = new Map<number, 'unfilled' | 'constant' | 'computed' | undefined>();
+  readonly #missed = new Map<number, MergeSide>();
 
+  /** `migrationXids` are the transactions of the recorded migrations that only the source has run. */
   constructor(
-    sides: { readonly base: Client; readonly ours: Client },
+    sides: MergedSides,
     pair: TablePair,
     target: Table,
     { onlyIn, inTarget }: ComparedColumns,
+    migrationXids: readonly string[],
   ) {
     this.#sides = sides;
     this.#pair = pair;
     this.#target = target;
-    for (const [at, side] of pair.beforeTable === undefined ? [] : onlyIn.entries()) {
+    this.#migrationXids = migrationXids;
+    const { beforeTable, afterTable, table } = pair;
+    for (const [at, side] of beforeTable === undefined ? [] : onlyIn.entries()) {
       if (inTarget[at] === undefined) continue;
-      if (side === 'theirs') this.#ofSource.push({ at, filledCount: 0 });
-      if (side === 'ours') this.#ofTarget.push(at);
+      if (side === 'ours') this.#ofTarget.set(at, undefined);
+      const column = afterTable.columns.find(({ name }) => name === table.columns[at]);
+      if (column === undefined || column.isBack === true) continue;
+      // A default that computes a value for each row also does so for the target's rows.
+      const isNew = side === 'theirs' && oldCellOf(beforeTable, afterTable, column) !== undefined;
+      const mayBeMigrated = side === undefined && migrationXids.length > 0 && hasOldFile(beforeTable, afterTable);
+      if (isNew || mayBeMigrated) this.#ofSource.push({ at, isNew, filledCount: 0 });
     }
   }
 
-  /**
-   * Counts the rows in which the source filled a new column. Must be called with all of the source's changes, before
-   * they are written.
-   */
+  /** Must be called with all of the source's changes, before they are written. */
   async see(changes: readonly RowChange[]): Promise<void> {
-    this.#deletedCount += changes.filter(({ kind }) => kind === 'delete').length;
     for (const column of this.#ofSource) {
-      const { at } = column;
       for (const change of changes) {
-        if (change.kind !== 'update' || change.before[at] === change.after[at]) continue;
-        column.initial = change.before[at]!;
-        column.filledCount++;
+        if (change.kind === 'insert') continue;
+        column.initial = change.before[column.at]!;
+        if (change.kind === 'delete' || change.after[column.at] === column.initial) continue;
+        if (column.filledCount++ === 0) column.first = change.after[column.at]!;
+        else if (column.first !== change.after[column.at]) column.isComputed = true;
       }
     }
-    const insert = changes.find((change) => change.kind === 'insert');
-    for (const at of insert === undefined ? [] : this.#ofTarget.splice(0)) {
-      const text = `SELECT
-        FROM (SELECT ${this.#lineOf(at)} AS line FROM ${ownRows(this.#target)} LIMIT ${SAMPLED_ROWS}) AS sample
-        HAVING bool_and(line <> $1)`;
-      if (await exists(this.#sides.ours, text, [JSON.stringify([insert!.after[at]])]))
-        this.#add(at, 'target', 'source');
+    const writes = this.#ofTarget.size === 0 ? [] : changes.filter((change) => change.kind !== 'delete');
+    for (const [at, known] of writes.length === 0 ? [] : this.#ofTarget) {
+      const fill = known ?? (await this.#sample(at, writes[0]!.after[at]!));
+      this.#ofTarget.set(at, fill);
+      if (fill === 'computed' || (fill === 'constant' && writes.some(({ kind }) => kind === 'insert')))
+        this.#missed.set(at, 'ours');
     }
   }
 
-  /**
-   * Returns notes on new columns whose backfill missed the other side's rows. Call it after all changes are written.
-   * `inserted` returns the rows that the merge inserted.
-   */
-  async notes(inserted: () => Iterable<Cells>): Promise<string[]> {
-    for (const { at, initial = null, filledCount } of this.#ofSource) {
-      if (filledCount === 0) continue;
-      const unfilled = `SELECT FROM ${ownRows(this.#pair.beforeTable!)}
-        OFFSET ${filledCount + this.#deletedCount} LIMIT 1`;
-      if (await exists(this.#sides.base, unfilled)) continue;
-      let own = 0;
-      for (const row of inserted()) if (row[at] === initial) own++;
-      const text = `SELECT FROM ${ownRows(this.#target)} WHERE ${this.#lineOf(at)} = $1 OFFSET ${own} LIMIT 1`;
-      if (await exists(this.#sides.ours, text, [JSON.stringify([initial])])) this.#add(at, 'source', 'target');
+  /** `ours` is the target's current row. */
+  seeRow(change: RowChange, ours: Cells | undefined): void {
+    if (change.kind !== 'update' || ours === undefined || this.#ofSource.length === 0) return;
+    const { before, after } = change;
+    const isOwn = (at: number): boolean => this.#ofTarget.has(at);
+    if (ours.every((cell, at) => cell === before[at] || cell === after[at] || isOwn(at))) return;
+    for (const column of this.#ofSource) if (before[column.at] !== after[column.at]) column.isOutdated = true;
+  }
+
+  /** Call it after all changes are written. `inserted` returns the rows that the merge inserted. */
+  async report(inserted: () => Iterable<Cells>, counts: MergedTable, conflicts: Conflicts): Promise<void> {
+    for (const column of this.#ofSource)
+      if (await this.#hasMissed(column, inserted, counts)) this.#missed.set(column.at, 'theirs');
+    for (const [at, side] of this.#missed) {
+      const [filling, other] = side === 'theirs' ? ['source', 'target'] : ['target', 'source'];
+      conflicts.doubt({
+        ...{ schema: this.#target.schema, table: this.#target.name, column: this.#pair.table.columns[at]! },
+        problem: `the ${filling} branch filled this column without the rows that the ${other} branch has since written`,
+        advice: `run the migration on the ${other} branch too, or resolve with theirs and fill those rows afterwards`,
+      });
     }
-    return this.#notes;
+  }
+
+  async #hasMissed(column: SourceColumn, inserted: () => Iterable<Cells>, counts: MergedTable): Promise<boolean> {
+    const { base, theirs, ours } = this.#sides;
+    const { beforeTable, afterTable, table } = this.#pair;
+    const { at, isNew, initial } = column;
+    if (initial === undefined) return false;
+    let ownCount = 0;
+    for (const row of isNew ? inserted() : []) if (row[at] === initial) ownCount++;
+    // Without a key, an update appears as a delete and an insert.
+    const replacedCount = isNew && table.key.length === 0 ? Math.min(counts.deleted, counts.inserted - ownCount) : 0;
+    const filledCount = column.filledCount + replacedCount;
+    if (filledCount === 0) return false;
+    const deletedCount = counts.deleted - replacedCount;
+    const keptCount = (await countOf(base, beforeTable!, 'true', 2 * filledCount + deletedCount)) - deletedCount;
+    if (keptCount >= 2 * filledCount) return false;
+    const isMigrated = `xmin = ANY (${arrayLiteral(this.#migrationXids)}::xid[])`;
+    if (!isNew && 2 * (await countOf(theirs, afterTable, isMigrated, keptCount)) <= keptCount) return false;
+    if (column.isOutdated && column.isComputed) return true;
+    if (!isNew) return this.#hasNewRows(counts.inserted);
+    const isInitial = `${this.#lineOf(at)} = ANY (${arrayLiteral([JSON.stringify([initial])])})`;
+    const unfilledCount = ownCount + keptCount - filledCount;
+    const count = await countOf(ours, this.#target, isInitial, unfilledCount + 1);
+    // The target may have deleted as many unfilled rows as it has inserted.
+    return count > unfilledCount || (count > ownCount && table.key.length > 0 && this.#hasNewRows(counts.inserted));
+  }
+
+  /** Returns true if the target has more new keys than the merge has inserted. */
+  async #hasNewRows(mergedCount: number): Promise<boolean> {
+    const { beforeTable, table } = this.#pair;
+    const narrow = (each: Table): Table[] => [
+      { ...each, columns: each.columns.filter(({ name }) => table.key.includes(name)) },
+    ];
+    const keys = pairTables(narrow(beforeTable!), narrow(this.#target), WHOLE).pairs[0]!;
+    let count = 0;
+    for await (const changes of compareRows(this.#sides.base, this.#sides.ours, keys)) {
+      count += changes.filter(({ kind }) => kind === 'insert').length;
+      if (count > mergedCount) return true;
+    }
+    return false;
+  }
+
+  async #sample(at: number, initial: string | null): Promise<'unfilled' | 'constant' | 'computed'> {
+    if ((await countOf(this.#sides.base, this.#pair.beforeTable!, 'true', 1)) === 0) return 'unfilled';
+    const text = `SELECT count(DISTINCT line) FILTER (WHERE line <> $1)
+      FROM (SELECT ${this.#lineOf(at)} AS line FROM ${ownRows(this.#target)} LIMIT ${SAMPLED_ROWS}) AS sample
+      HAVING 2 * count(*) FILTER (WHERE line <> $1) > count(*)`;
+    const [found] = await readCells(this.#sides.ours, text, [JSON.stringify([initial])]);
+    return found === undefined ? 'unfilled' : found[0] === '1' ? 'constant' : 'computed';
   }
 
   #lineOf(at: number): string {
     return lineOf([quoteName(this.#pair.table.columns[at]!)]);
   }
-
-  #add(at: number, filling: string, inserting: string): void {
-    const { schema, name } = this.#target;
-    this.#notes.push(
-      `${schema}.${name}.${this.#pair.table.columns[at]}: the ${filling} branch added and filled this column, ` +
-        `but new rows of the ${inserting} branch have only its initial value: fill them after the merge if needed`,
-    );
-  }
 }
 
-async function exists(client: Client, text: string, values?: readonly string[]): Promise<boolean> {
-  return (await readCells(client, text, values)).length > 0;
+/** Counts the rows that satisfy `condition`, up to `limit`. */
+async function countOf(client: Client, table: Table, condition: string, limit: number): Promise<number> {
+  const text = `SELECT count(*) FROM (SELECT FROM ${ownRows(table)} WHERE ${condition} LIMIT ${limit}) AS found`;
+  return Number((await readCells(client, text))[0]![0]);
 }

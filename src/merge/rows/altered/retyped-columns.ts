@@ -82,16 +82,6 @@ const REMADE: Readonly<Record<MergeSide, ConflictMessage>> = {
   ours: conflictMessage('recreatedInTarget'),
 };
 
-const TAKEN_AS_UPDATES =
-  'both branches changed the column to the same type, and the few values that differ from a plain cast are treated ' +
-  'as updates: check them if either branch converted the values with USING';
-
-const WIDENED =
-  'one branch widened the column, and its few values that differ from a plain cast are treated as updates: ' +
-  'check them if it converted the values with USING';
-const IN_WRITTEN_ROWS =
-  'one branch changed the type, and its values differ from a plain cast only in a few rows that it also wrote: ' +
-  "the other branch's values get a plain cast, so check them if the type was changed with USING";
 const ROUNDS_LATER = verbatimMessage(
   'the earlier type would round values that were written since: resolve with theirs to round them',
 );
@@ -184,19 +174,14 @@ class RetypedCheck implements RetypedColumns {
       ['ours', 'theirs', ours],
     ] as const) {
       if (conversions?.size === 0) {
-        await this.#notePlainCast(side, other, retyped);
+        await this.#checkPlainCast(side, other, retyped);
         continue;
       }
       // Lock the table, so that no client writes to it between the check for new values and the ALTER TABLE that
       // changes the column's type.
       if (other === 'ours') await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
       if ((await this.#hasWritten(other, retyped, columns[other])) === false) continue;
-      const onUpdates = conversions && (await this.#noteOnUpdates(retyped, side, conversions.size));
-      if (onUpdates !== undefined) {
-        const note = `${schema}.${table}.${name}: ${onUpdates}`;
-        if (!this.#conflicts.notes.includes(note)) this.#conflicts.notes.push(note);
-        continue;
-      }
+      if (conversions !== undefined && (await this.#areUpdates(retyped, side, conversions.size))) continue;
       const types = { base: columns.base.type, ours: columns.ours.type, theirs: columns.theirs.type };
       const why = (retyped.remadeIn.includes(side) ? REMADE : MESSAGES)[side];
       const conflict = { kind: 'cast', schema, table, column: name, ...types, ...why } as const;
@@ -224,20 +209,24 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Warns that the values which one side wrote are converted with a plain cast, because the other side changed the
-   * column's type and rewrote the table. The type change might have had a `USING` clause. The merge cannot detect one
-   * if the existing values were too few or too simple to give a different result.
+   * The values that one side wrote get a plain cast, because the other side changed the column's type and rewrote the
+   * table. That is a doubt if the merge base has no value that would show a `USING` clause.
    */
-  async #notePlainCast(side: MergeSide, other: MergeSide, retyped: Retyped): Promise<void> {
+  async #checkPlainCast(side: MergeSide, other: MergeSide, retyped: Retyped): Promise<void> {
     const { tables, columns, name } = retyped;
     const { type } = columns[side];
     if (type === columns.base.type || type === columns[other].type || this.#hasSameFiles(side, tables)) return;
+    const telling = `SELECT FROM ${ownRows(tables.base)}
+      WHERE ${quoteName(name)}::text COLLATE "C" !~ '^[0.]*$' LIMIT 1`;
+    if (isWidened(columns.base.type, type) || (await this.#sides.base.query(telling)).rowCount === 1) return;
+    if (other === 'ours') await lockTables(this.#sides.ours, [ownRows(tables.ours)], 'SHARE');
     if ((await this.#hasWritten(other, retyped, columns[other])) === false) return;
     const [changer, writer] = side === 'theirs' ? ['source', 'target'] : ['target', 'source'];
-    this.#conflicts.notes.push(
-      `${tables.theirs.schema}.${tables.theirs.name}.${name}: the ${writer} branch's new values are converted ` +
-        `to ${type} with a plain cast: check them if the ${changer} branch changed the type with USING`,
-    );
+    this.#conflicts.doubt({
+      ...{ schema: tables.theirs.schema, table: tables.theirs.name, column: name },
+      problem: `the ${changer} branch changed the type to ${type}, and no value shows whether it used USING`,
+      advice: `run the same ALTER TABLE on the ${writer} branch, or resolve with theirs for a plain cast`,
+    });
   }
 
   #hasSameFiles(side: MergeSide, tables: Retyped['tables']): boolean {
@@ -261,19 +250,15 @@ class RetypedCheck implements RetypedColumns {
   }
 
   /**
-   * Decides why some values differ from a plain cast of the merge base's values after a column's type change. The cause
-   * is either ordinary updates or a `USING` clause. Returns a note if the merge can assume ordinary updates, and
-   * undefined otherwise. It assumes them only if most of the column's values equal the plain cast.
+   * Returns true if the values that differ from a plain cast count as ordinary updates. They must be few. Either both
+   * sides have changed the type, so that the merge converts no value, or their rows have other changes too.
    */
-  async #noteOnUpdates(retyped: Retyped, side: MergeSide, differenceCount: number): Promise<string | undefined> {
+  async #areUpdates(retyped: Retyped, side: MergeSide, differenceCount: number): Promise<boolean> {
     const { columns, remadeIn } = retyped;
-    if (differenceCount >= CONVERSIONS_MAX || !(await this.#hasMoreValues(retyped, 2 * differenceCount)))
-      return undefined;
-    if (columns.theirs.type === columns.ours.type && columns.ours.type !== columns.base.type) return TAKEN_AS_UPDATES;
-    if (remadeIn.length > 0 || columns[side === 'ours' ? 'theirs' : 'ours'].type !== columns.base.type)
-      return undefined;
-    if (isWidened(columns.base.type, columns[side].type)) return WIDENED;
-    return (await this.#areInWrittenRows(retyped, side, differenceCount)) ? IN_WRITTEN_ROWS : undefined;
+    if (differenceCount >= CONVERSIONS_MAX || !(await this.#hasMoreValues(retyped, 2 * differenceCount))) return false;
+    if (columns.theirs.type === columns.ours.type && columns.ours.type !== columns.base.type) return true;
+    if (remadeIn.length > 0 || columns[side === 'ours' ? 'theirs' : 'ours'].type !== columns.base.type) return false;
+    return this.#areInWrittenRows(retyped, side, differenceCount);
   }
 
   /** Returns true if the merge base has more than `count` non-null values in the column. */

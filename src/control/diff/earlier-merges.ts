@@ -4,7 +4,7 @@
  */
 import type { BranchPoint } from '../../api/control.ts';
 import type { EarlierTable, RowMerge } from '../../api/row-comparison.ts';
-import { hasMerge, headOf, isIn, type Merge, type MergeGraph } from './merge-graph.ts';
+import { type Contents, hasMerge, headOf, isIn, type Merge, type MergeGraph } from './merge-graph.ts';
 import { type MergedPair, rememberedOf } from '../branches/merge-records.ts';
 import type { MergeRow, Metadata } from '../metadata/metadata.ts';
 
@@ -17,13 +17,14 @@ export function earlierMerges(
   graph: MergeGraph,
   pair: MergedPair,
   base: BranchPoint,
-): Required<Pick<RowMerge, 'isBaseUnsure' | 'hasPartlyCome' | 'earlier'>> {
+): Required<Pick<RowMerge, 'isBaseUnsure' | 'hasPartlyCome' | 'hasDiscardedMerge' | 'earlier'>> {
   const inBase = graph.contentsOf(base);
   const known = cherryPicksOf(graph, pair).filter(({ merge }) => merge.isRemembered && !graph.hasUndone(merge));
   const picks = known.filter(({ merge: { from, into } }) => !isIn(inBase, from) && !isIn(inBase, into));
   const isBaseUnsure = haveMoreInCommon(graph, pair, base, new Set(known.map(({ merge }) => merge.sequence)));
   return {
     ...{ isBaseUnsure, hasPartlyCome: isBaseUnsure || picks.length > 0 },
+    hasDiscardedMerge: hasDiscardedMerge(graph, pair, inBase),
     earlier: [
       ...tablesOf(metadata, picks, 'picked'),
       ...tablesOf(metadata, renumberingsOf(graph, pair, base), 'renumbered'),
@@ -96,6 +97,21 @@ export function renumberingsOf(
   });
 }
 
+/**
+ * Returns true if the merge base has changes of the source or the target that came through a merge which a restore has
+ * discarded. They look like a part of what the restore has reverted, although they are that branch's own.
+ */
+function hasDiscardedMerge(graph: MergeGraph, { source, branch }: MergedPair, inBase: Contents): boolean {
+  const heads = [source, branch].map(headOf);
+  return graph.discarded.some(
+    (merge) =>
+      hasMerge(inBase, merge) &&
+      !isIn(inBase, merge.from) &&
+      heads.some((head) => isIn(graph.pastOf(head), merge.from)) &&
+      !heads.every((head) => isIn(graph.contentsOf(head), merge.from)),
+  );
+}
+
 function tablesOf(metadata: Metadata, merges: readonly EarlierMerge[], part: 'picked' | 'renumbered'): EarlierTable[] {
   return merges.flatMap(({ merge, ...how }) =>
     rememberedOf(metadata, merge.sequence).flatMap((table) =>
@@ -120,7 +136,7 @@ function haveMoreInCommon(
   known: ReadonlySet<number>,
 ): boolean {
   const [inBase, inTheirs, inOurs] = [base, headOf(source), headOf(branch)].map((point) =>
-    graph.contentsOf(point, ({ sequence }) => !known.has(sequence)),
+    graph.withDiscarded(graph.contentsOf(point, ({ sequence }) => !known.has(sequence))),
   );
   return [...inOurs!].some(([timelineId, lsn]) => {
     const common = { timelineId, lsn: Math.min(lsn, inTheirs!.get(timelineId) ?? 0) };

@@ -2,7 +2,8 @@
  * Finds the merge base: the newest state that both branches fully contain, through their ancestors or through merges
  * with any branch. The point where they diverged is always retained, and so is the source state of their last merge
  * (pinned-merge-bases.ts). A schema-only source shares no state with its target, so its own first state is the base.
- * For a child of a masked branch, the base is the last masked state that the child has.
+ * For a child of a masked branch, the base is the last masked state that the child has. A branch also
+ * counts as containing what its restore has discarded (replaced-timelines.ts).
  */
 import type { BranchPoint } from '../../api/control.ts';
 import type { Counterparts, RowMerge } from '../../api/row-comparison.ts';
@@ -14,7 +15,7 @@ import { db } from '../metadata/query.ts';
 import { requireClusterVersion } from '../metadata/settings.ts';
 import { earlierMerges, renumberingsOf } from './earlier-merges.ts';
 import { type Contents, headOf, isIn, type Merge, MergeGraph } from './merge-graph.ts';
-import type { MergeParts } from './merge-parts.ts';
+import type { BranchParts } from '../branches/branch-parts.ts';
 import { counterpartsOf, type MergedPair } from '../branches/merge-records.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
@@ -22,7 +23,13 @@ import { StrataError } from '../../base/errors.ts';
 
 export type History = Pick<
   RowMerge,
-  'isTargetOfBase' | 'hasPartlyCome' | 'isBaseUnsure' | 'isSchemaOnly' | 'earlier' | 'counterparts'
+  | 'isTargetOfBase'
+  | 'hasPartlyCome'
+  | 'isBaseUnsure'
+  | 'hasDiscardedMerge'
+  | 'isSchemaOnly'
+  | 'earlier'
+  | 'counterparts'
 >;
 
 /**
@@ -38,7 +45,7 @@ interface Candidate {
 }
 
 export async function findBase(
-  { context, branches }: Pick<MergeParts, 'context' | 'branches'>,
+  { context, branches }: Pick<BranchParts, 'context' | 'branches'>,
   pair: MergedPair,
   database: string,
 ): Promise<{ readonly base: PointOfBranch; readonly history: History }> {
@@ -78,7 +85,7 @@ export async function findBase(
     },
     history: {
       ...earlierMerges(metadata, graph, pair, point),
-      isTargetOfBase: ours.length === 0 && copy === undefined,
+      isTargetOfBase: copy === undefined && (found === undefined || isIn(graph.pastOf(headOf(pair.branch)), point)),
       ...(copy && { isSchemaOnly: true }),
       counterparts: { theirs: counterpartsBy(metadata, theirs), ours: counterpartsBy(metadata, ours) },
     },
@@ -95,16 +102,17 @@ async function newestRetained(
   { source, branch }: MergedPair,
   isFit: (candidate: Candidate) => boolean,
 ): Promise<Candidate | undefined> {
-  const inTheirs = graph.contentsOf(headOf(source));
+  const contentsOf = (point: BranchPoint) => graph.withDiscarded(graph.contentsOf(point));
+  const inTheirs = contentsOf(headOf(source));
   let best: (Candidate & { readonly contents: Contents }) | undefined;
   const sizeOf = (contents: Contents = new Map()): number =>
     [...contents.values()].reduce((sum, each) => sum + each, 0);
-  for (const [timelineId, inOurs] of graph.contentsOf(headOf(branch))) {
+  for (const [timelineId, inOurs] of contentsOf(headOf(branch))) {
     const common = { timelineId, lsn: Math.min(inOurs, inTheirs.get(timelineId) ?? 0) };
     if (isIn(best?.contents ?? new Map(), common)) continue;
     const retained = await lastRetained(context, common);
     if (retained === undefined || !graph.hasOwnWrites(retained.point) || !isFit(retained)) continue;
-    const contents = graph.contentsOf(retained.point);
+    const contents = contentsOf(retained.point);
     if (sizeOf(contents) > sizeOf(best?.contents)) best = { ...retained, contents };
   }
   return best;

@@ -7,6 +7,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { HAS_RENUMBERED, type MergedPair, UNKNOWN_LSN, reachedTimelines } from '../branches/merge-records.ts';
 import { db, lit } from '../metadata/query.ts';
 import type { BranchRow, MergeRow, Metadata } from '../metadata/metadata.ts';
+import { type ReplacedTimeline, replacedTimelines } from './replaced-timelines.ts';
 
 export interface Merge {
   readonly sequence: number;
@@ -66,11 +67,15 @@ export function hasMerge(contents: Contents, { into, undone }: Merge): boolean {
 }
 
 export class MergeGraph {
-  /** All merges of the database, oldest first. */
+  /** The merges of the database, oldest first, except `discarded`. */
   readonly merges: readonly Merge[];
+  /** The merges that a restore has taken back. */
+  readonly discarded: readonly Merge[];
+  /** The timelines whose replacement the source or the target has, with the last LSN that either has of each. */
+  readonly #replaced: readonly (ReplacedTimeline & BranchPoint)[];
   readonly #origins = new Map<string, BranchPoint>();
   /** The merges by target timeline, newest first. */
-  readonly #into: ReadonlyMap<string, readonly Merge[]>;
+  #into: ReadonlyMap<string, readonly Merge[]>;
   /**
    * The merges that cannot provide a merge base, because they carry changes that were undone. The result of such a
    * merge includes an earlier merge, but not the undo of that earlier merge. Using it as a base would make the undone
@@ -104,18 +109,50 @@ export class MergeGraph {
         });
       }
     }
-    this.merges = merges;
-    this.#into = Map.groupBy(merges.toReversed(), ({ into }) => into.timelineId);
     const heads = [source, branch].map(headOf);
+    this.#into = byTarget(merges);
+    const reached = heads.map((head) => this.contentsOf(head));
+    this.#replaced = replacedTimelines(metadata, { source, branch })
+      .filter(({ successors }) => reached.some((contents) => successors.some((id) => contents.has(id))))
+      .map((each) => ({ ...each, lsn: Math.max(...reached.map((contents) => contents.get(each.timelineId) ?? 0)) }));
+    const kept = new Map(this.#replaced.map((each) => [each.timelineId, this.#keptLsn(each, merges)]));
+    const isDiscarded = (point?: BranchPoint) => point && point.lsn > (kept.get(point.timelineId) ?? Infinity);
+    this.discarded = merges.filter(({ into }) => isDiscarded(into));
+    this.merges = merges
+      .filter(({ into }) => !isDiscarded(into))
+      .map((each) => (isDiscarded(each.undone) ? { ...each, undone: undefined } : each));
+    this.#into = byTarget(this.merges);
     const pasts = heads.map((head) => this.pastOf(head));
-    for (const { from, into, undone, sequence } of merges) {
+    for (const { from, into, undone, sequence } of this.merges) {
       if (undone === undefined || !pasts.some((each) => isIn(each, from))) continue;
       const [hasIt, hasUndo] = [this.#spreadOf(into), this.#spreadOf(undone)];
       if (!heads.some(hasUndo)) continue;
-      for (const later of merges) {
+      for (const later of this.merges) {
         if (later.sequence > sequence && hasIt(later.into) && !hasUndo(later.into)) this.#withUndone.add(later);
       }
     }
+  }
+
+  /** Returns how much of a replaced timeline its branch still has, or has merged back. */
+  #keptLsn({ timelineId, successors }: ReplacedTimeline, merges: readonly Merge[]): Lsn {
+    const past = this.pastOf({ timelineId: successors.at(-1)!, lsn: Infinity });
+    const back = merges.filter((each) => each.from.timelineId === timelineId && !each.isPick && hasMerge(past, each));
+    const direct = back.filter(({ into }) => successors.includes(into.timelineId));
+    return Math.max(past.get(timelineId) ?? 0, ...direct.map(({ from }) => from.lsn));
+  }
+
+  /**
+   * Adds the writes that a restore within `contents` has discarded. The restore counts as a change that reverts them,
+   * so a state that has them can be a merge base.
+   */
+  withDiscarded(contents: Contents): Contents {
+    const replaced = this.#replaced.filter(
+      ({ successors, lsn }) => lsn > 0 && successors.some((id) => contents.has(id)),
+    );
+    return new Map([
+      ...contents,
+      ...replaced.map(({ timelineId, lsn }) => [timelineId, Math.max(lsn, contents.get(timelineId) ?? 0)] as const),
+    ]);
   }
 
   /**
@@ -217,6 +254,10 @@ export class MergeGraph {
       }
     }
   }
+}
+
+function byTarget(merges: readonly Merge[]): Map<string, Merge[]> {
+  return Map.groupBy(merges.toReversed(), ({ into }) => into.timelineId);
 }
 
 /**

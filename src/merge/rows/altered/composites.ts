@@ -3,15 +3,15 @@
  * of fields without names, and reports a conflict if the target would assign the fields to different attributes.
  */
 import type { Client } from 'pg';
-import type { RowChange } from '../../api/row-comparison.ts';
-import { quoteName } from '../../postgres/sql-text.ts';
-import { isNewValue } from '../core/column-changes.ts';
-import { type ConflictMessage, conflictMessage } from '../core/conflict-messages.ts';
-import type { Conflicts } from '../core/conflicts.ts';
-import type { MergedSides } from '../core/open-merge.ts';
-import type { TablePair } from '../diff/table-pairs.ts';
-import { readJson } from '../core/tables.ts';
-import { inScope } from '../core/scope.ts';
+import type { RowChange } from '../../../api/row-comparison.ts';
+import { quoteName } from '../../../postgres/sql-text.ts';
+import { isNewValue } from '../../core/column-changes.ts';
+import { type ConflictMessage, conflictMessage } from '../../core/conflict-messages.ts';
+import type { Conflicts } from '../../core/conflicts.ts';
+import type { MergedSides } from '../../core/open-merge.ts';
+import type { TablePair } from '../../diff/table-pairs.ts';
+import { readJson } from '../../core/tables.ts';
+import { inScope } from '../../core/scope.ts';
 
 /** An attribute (field) of a composite type that occurs in a column's type. */
 interface Attribute {
