@@ -243,11 +243,10 @@ export class PlatformClient extends ApiClient<RequestTimeout> {
     let rest = '';
     try {
       for await (const piece of answer as AsyncIterable<string>) {
-        rest += piece;
-        const end = rest.lastIndexOf('\n');
-        if (end < 0) continue;
-        yield rest.slice(0, end);
-        rest = rest.slice(end + 1);
+        // Search only the piece, because a line with a wide row can have a thousand of them.
+        const end = piece.lastIndexOf('\n');
+        if (end >= 0) yield rest + piece.slice(0, end);
+        rest = end < 0 ? rest + piece : piece.slice(end + 1);
       }
     } catch (error) {
       throw new CliError('the response from the platform ended prematurely: run "strata logs" for details', 1, {
