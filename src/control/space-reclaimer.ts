@@ -6,6 +6,7 @@
  * disk, after a change to unknown rows, and at long intervals for files that were left behind in any other way.
  */
 import type { FileOwner } from '../api/agent.ts';
+import { tunable } from '../base/process/tunable.ts';
 import type { Branches } from './branches/branches.ts';
 import type { ControlContext } from './core/context.ts';
 import type { MetadataChange } from './metadata/metadata.ts';
@@ -13,7 +14,7 @@ import { db, type Parameter, prepared } from './metadata/query.ts';
 
 const TICK_MS = 1_000;
 /** The interval between passes that remove unused compute files, when no metadata change triggers one. */
-const INTERVAL_MS = 60_000;
+const INTERVAL_MS = tunable('RECLAIM_MS', 60_000);
 const FULL_DISK_INTERVAL_MS = 3_000;
 /** Each endpoint with files adds this much to the minimum pause, and to the interval, between complete passes. */
 const PAUSE_MS_PER_ENDPOINT = 20;

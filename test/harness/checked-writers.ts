@@ -103,7 +103,12 @@ export async function prepare(connect: Connect): Promise<void> {
 }
 
 /** Starts the writers. They reconnect after every error until they are stopped. */
-export function startWriters(connect: Connect, history: History, random: () => number): { stop(): Promise<void> } {
+export function startWriters(
+  connect: Connect,
+  history: History,
+  random: () => number,
+  pauseMs = 0,
+): { stop(): Promise<void> } {
   let isStopping = false;
   const write = async (writer: number): Promise<void> => {
     let client: Client | undefined;
@@ -115,6 +120,7 @@ export function startWriters(connect: Connect, history: History, random: () => n
         }
         await step(client, writer, count);
         history.acknowledged++;
+        if (pauseMs > 0) await sleep(pauseMs);
       } catch {
         history.unknown++;
         void client?.end().catch(() => {});

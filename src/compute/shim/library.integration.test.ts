@@ -3,6 +3,7 @@ import { chmodSync, chownSync, copyFileSync, mkdirSync, mkdtempSync, readFileSyn
 import { tmpdir } from 'node:os';
 import { basename, dirname, join } from 'node:path';
 import { after, before, test } from 'node:test';
+import { slow } from '../../../test/extent.ts';
 import { buildShim } from './build.ts';
 import { ShimLibrary } from './library.ts';
 import { installationForTests } from '../../../test/harness/shim-cluster.ts';
@@ -21,7 +22,7 @@ before(async () => {
   copyFileSync(built, join(usable, basename(built)));
 });
 
-test('the shim is built in the first directory it can be loaded from, and rebuilt if deleted', async () => {
+test('the shim is built in the first directory it can be loaded from, and rebuilt if deleted', slow(), async () => {
   const library = await ShimLibrary.open([unusable, usable], postgres);
   const path = await library.file();
   assert.equal(dirname(path), usable);

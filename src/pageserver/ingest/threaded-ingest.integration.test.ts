@@ -12,6 +12,7 @@ import { join } from 'node:path';
 import { after, before, mock, test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Worker } from 'node:worker_threads';
+import { slow } from '../../../test/extent.ts';
 import { waitUntil } from '../../../test/harness/platform.ts';
 import { Cluster } from '../../../test/ingest/cluster.ts';
 import { runSecondWorkload, runWorkload } from '../../../test/ingest/workload.ts';
@@ -273,7 +274,7 @@ test('frequent moves between threads keep record chains short and the bound on u
   assertSameHistory(timeline, [lastRecordLsn]);
 });
 
-test('random flushes and killed ingest threads do not change the history of timelines', async (context) => {
+test('random flushes and killed ingest threads do not change the history of timelines', slow(), async (context) => {
   const random = new Random(SEED);
   const threads = await startThreads(context, 2, { layerBytes: 1_500_000, afterFailureBytes: 0 });
   const timelines = await openStore({ flushBytes: 12_000_000 });

@@ -4,6 +4,7 @@ import { dirname, join } from 'node:path';
 import { test } from 'node:test';
 import type { TestContext } from 'node:test';
 
+import { slow } from '../../../test/extent.ts';
 import { concurrentWorkload, heapWorkload, logicalWorkload } from '../../../test/redo/heap-workload.ts';
 import { LOGICAL_TYPES, heapTypes, visibilityType } from '../../../test/redo/record-types.ts';
 import { recordWal } from '../../../test/redo/recorded-wal.ts';
@@ -151,7 +152,7 @@ for (const pgBinDir of BIN_DIRS) {
     assert.deepEqual(await compareStatusesWithFiles(wal), [], 'transaction statuses and multixacts that differ');
   });
 
-  test(`heap redo matches Postgres with wal_compression, wal_log_hints and logical WAL${where}`, async (t) => {
+  test(`heap redo matches Postgres with wal_compression, wal_log_hints and logical WAL${where}`, slow(), async (t) => {
     const workload = async (sessions: WorkloadSessions): Promise<void> => {
       await heapWorkload(sessions);
       await sessions.sql('CHECKPOINT');

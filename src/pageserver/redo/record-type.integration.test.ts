@@ -3,6 +3,7 @@ import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
 
 import { DEBIAN_BIN_DIR, noDebianPostgres } from '../../../test/clients/programs.ts';
+import { slow } from '../../../test/extent.ts';
 import { otherWorkload } from '../../../test/redo/other-workload.ts';
 import { LOGICAL_TYPES, heapTypes, otherTypes, typesNotMade } from '../../../test/redo/record-types.ts';
 import { recordWal } from '../../../test/redo/recorded-wal.ts';
@@ -126,7 +127,7 @@ test('a WAL dump describes each record as pg_waldump does', { skip: noDebianPost
 
 for (const pgBinDir of BIN_DIRS) {
   const where = pgBinDir === undefined ? '' : ` (${pgBinDir})`;
-  test(`a WAL dump describes each record as pg_walinspect does${where}`, async () => {
+  test(`a WAL dump describes each record as pg_walinspect does${where}`, slow(), async () => {
     const words = new Map<string, string>();
     const workload = async ({ sql }: WorkloadSessions): Promise<void> => {
       await sql(`CREATE EXTENSION pg_walinspect; SET timezone = 'UTC'`);

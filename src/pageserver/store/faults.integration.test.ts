@@ -11,6 +11,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { slowIf } from '../../../test/extent.ts';
 import { checkStore, newModel } from '../../../test/pageserver/check-store.ts';
 import { START_LSN } from '../../../test/pageserver/crash-writer.ts';
 import { FAULTS, FaultyDisk } from '../../../test/pageserver/faulty-disk.ts';
@@ -21,6 +22,8 @@ const seed = Number(process.env['STRATA_TEST_SEED'] ?? Date.now() % 1_000_000);
 const RECOVERY_MS = 30_000;
 /** The injected disk faults during which no layer flush can complete. */
 const BLOCKING: readonly Fault[] = ['no space', 'write errors', 'failing fsync', 'failing rename', 'no new files'];
+/** The faults of the default suite. */
+const COMMON: readonly Fault[] = ['no space', 'short writes', 'failing fsync', 'read errors', 'garbage'];
 
 /** A child process that writes to timelines on the faulty disk. It must never exit by itself. */
 class Writer {
@@ -98,32 +101,36 @@ class Writer {
 // Run the tests concurrently, because they mostly wait for flush retries.
 describe(`a pageserver's local storage recovers from disk faults (seed ${seed})`, { concurrency: 4 }, () => {
   for (const [number, fault] of (Object.keys(FAULTS) as Fault[]).entries()) {
-    test(`local storage recovers from a brief and a lasting disk fault: ${fault}`, async (context) => {
-      const scratch = mkdtempSync(join(tmpdir(), 'strata-faults-'));
-      context.after(() => rmSync(scratch, { recursive: true, force: true }));
-      const directory = join(scratch, 'store');
-      mkdirSync(directory);
-      const disk = FaultyDisk.make(directory, scratch);
-      if (disk === undefined) return context.skip('there is no C compiler');
-      const writer = new Writer(directory, disk.environment);
-      context.after(() => writer.stop());
-      await writer.confirms(1);
-      for (let round = 0; round < 3; round++) {
-        disk.fail(fault, (seed * 7 + number * 5 + round * 11) % 37, 1 + ((seed + round) % 3));
-        await sleep(150);
-        disk.recover();
+    test(
+      `local storage recovers from a brief and a lasting disk fault: ${fault}`,
+      slowIf(!COMMON.includes(fault)),
+      async (context) => {
+        const scratch = mkdtempSync(join(tmpdir(), 'strata-faults-'));
+        context.after(() => rmSync(scratch, { recursive: true, force: true }));
+        const directory = join(scratch, 'store');
+        mkdirSync(directory);
+        const disk = FaultyDisk.make(directory, scratch);
+        if (disk === undefined) return context.skip('there is no C compiler');
+        const writer = new Writer(directory, disk.environment);
+        context.after(() => writer.stop());
         await writer.confirms(1);
-      }
-      disk.fail(fault);
-      await writer.meets(disk);
-      if (BLOCKING.includes(fault)) await writer.confirmsNothingFor(1200);
-      else await sleep(1200);
-      const failedCount = disk.recover();
-      await writer.confirms(3);
-      await writer.kill();
-      await checkStore(directory, { seed, confirmedLsn: writer.confirmedLsn, model: newModel(), what: fault });
-      context.diagnostic(`${failedCount} calls have failed`);
-    });
+        for (let round = 0; round < 3; round++) {
+          disk.fail(fault, (seed * 7 + number * 5 + round * 11) % 37, 1 + ((seed + round) % 3));
+          await sleep(150);
+          disk.recover();
+          await writer.confirms(1);
+        }
+        disk.fail(fault);
+        await writer.meets(disk);
+        if (BLOCKING.includes(fault)) await writer.confirmsNothingFor(1200);
+        else await sleep(1200);
+        const failedCount = disk.recover();
+        await writer.confirms(3);
+        await writer.kill();
+        await checkStore(directory, { seed, confirmedLsn: writer.confirmedLsn, model: newModel(), what: fault });
+        context.diagnostic(`${failedCount} calls have failed`);
+      },
+    );
   }
 });
 

@@ -22,6 +22,8 @@ import { waitUntil } from '../../harness/platform.ts';
 const START_TIME = 'SELECT pg_postmaster_start_time()::text';
 const PATIENCE_MS = 240_000;
 const isShort = !isSlowRun && !hasNamespaces;
+/** Faults last seconds, during which writers at full speed would only waste CPU time. */
+const PAUSE_MS = isShort ? 100 : 0;
 const noNamespaces = !hasNamespaces && 'only in "npm run test:hosts"';
 
 void describe('a cluster on several hosts serves branches and survives failures', { skip: noMinio }, () => {
@@ -43,7 +45,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
    * more commits have been acknowledged.
    */
   async function underLoad(fault: (committing: () => Promise<void>) => Promise<void>): Promise<void> {
-    const writers = startWriters(() => connectThrottled(), history, generator(history.acknowledged));
+    const writers = startWriters(() => cluster.connect(main), history, generator(history.acknowledged), PAUSE_MS);
     const committing = (): Promise<void> => {
       const count = history.acknowledged;
       return until('commits are acknowledged', () => history.acknowledged >= count + 12);
@@ -78,15 +80,6 @@ void describe('a cluster on several hosts serves branches and survives failures'
   const primaryAgent = () =>
     despiteFailovers(async () => (await cluster.agentOf(mainId)) ?? Promise.reject(new Error()));
 
-  /** Connects a throttled writer. Faults last seconds, during which full-speed writers would only waste CPU. */
-  async function connectThrottled() {
-    const client = await cluster.connect(main);
-    if (!isShort) return client;
-    const query = client.query.bind(client) as (...args: unknown[]) => Promise<unknown>;
-    const throttled = (...args: unknown[]) => query('SELECT pg_sleep(0.05)').then(() => query(...args));
-    return Object.assign(client, { query: throttled });
-  }
-
   before(async () => {
     cluster = await TestCluster.start({ agents: 2 });
     main = await cluster.connectionString();
@@ -111,7 +104,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
     assert.doesNotMatch(confinement.reason ?? '', /release without confinement/);
   });
 
-  test("a new branch borrows pages from its parent's compute in a cluster", async () => {
+  test("a new branch borrows pages from its parent's compute in a cluster", slowIf(!hasNamespaces), async () => {
     // Fill more than 1,024 pages, so that the branch does not share its parent's base (shared page cache).
     await cluster.sql(main, 'CREATE TABLE lent WITH (fillfactor = 10) AS SELECT generate_series(1, 30000) AS n');
     await cluster.sql(main, 'CHECKPOINT');
@@ -129,28 +122,32 @@ void describe('a cluster on several hosts serves branches and survives failures'
     await cluster.sql(main, 'DROP TABLE lent');
   });
 
-  test('a restricted branch and its child reject the passwords of each other in a cluster', async () => {
-    const create = (branch: object) =>
-      cluster.api<BranchCreated>('POST', `${project}/branches`, {
-        branch,
-        endpoints: [{ type: 'read_write' }],
-      });
-    const parent = await create({ restricted: true });
-    const child = await create({ parent_id: parent.branch.id });
-    const urls = [parent, child].map((each) => new URL(each.connection_uris![0]!.connection_uri));
-    for (const [index, url] of urls.entries()) {
-      assert.equal(await cluster.sql(url.href, 'SELECT 1'), '1');
-      for (const href of [url.href, url.href.replace(idOf(url.href), `${idOf(url.href)}-pooler`)]) {
-        const wrong = href.replace(url.password, urls[1 - index]!.password);
-        await assert.rejects(cluster.sql(wrong, 'SELECT 1'), /password authentication failed/);
+  test(
+    'a restricted branch and its child reject the passwords of each other in a cluster',
+    slowIf(!hasNamespaces),
+    async () => {
+      const create = (branch: object) =>
+        cluster.api<BranchCreated>('POST', `${project}/branches`, {
+          branch,
+          endpoints: [{ type: 'read_write' }],
+        });
+      const parent = await create({ restricted: true });
+      const child = await create({ parent_id: parent.branch.id });
+      const urls = [parent, child].map((each) => new URL(each.connection_uris![0]!.connection_uri));
+      for (const [index, url] of urls.entries()) {
+        assert.equal(await cluster.sql(url.href, 'SELECT 1'), '1');
+        for (const href of [url.href, url.href.replace(idOf(url.href), `${idOf(url.href)}-pooler`)]) {
+          const wrong = href.replace(url.password, urls[1 - index]!.password);
+          await assert.rejects(cluster.sql(wrong, 'SELECT 1'), /password authentication failed/);
+        }
       }
-    }
-    for (const { branch } of [child, parent]) {
-      const path = `${project}/branches/${branch.id}`;
-      await cluster.api('PATCH', path, { branch: { restricted: false, protected: false } });
-      await cluster.api('DELETE', `${path}?hard_delete=true`);
-    }
-  });
+      for (const { branch } of [child, parent]) {
+        const path = `${project}/branches/${branch.id}`;
+        await cluster.api('PATCH', path, { branch: { restricted: false, protected: false } });
+        await cluster.api('DELETE', `${path}?hard_delete=true`);
+      }
+    },
+  );
 
   test('a cluster lists its nodes and serves their logs', async () => {
     const { stdout } = await cluster.cli(['cluster', 'status']);
@@ -171,7 +168,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
     );
   });
 
-  test('a replica runs on a different agent than its primary', async () => {
+  test('a replica runs on a different agent than its primary', scaled(), async () => {
     const path = `${project}/endpoints`;
     const { endpoint: primary } = await cluster.api<EndpointResponse>('GET', `${path}/${mainId}`);
     const body = { endpoint: { branch_id: primary.branch_id, type: 'read_only' } };
@@ -261,7 +258,7 @@ void describe('a cluster on several hosts serves branches and survives failures'
     await history.check(client, history.snapshot(), 'on a new branch').finally(() => client.end());
   });
 
-  test('computes keep serving while the control plane is down, and it resumes managing them', async () => {
+  test('computes keep serving while the control plane is down, and it resumes managing them', scaled(), async () => {
     const startedAt = await cluster.sql(main, START_TIME);
     await underLoad(async (committing) => {
       await cluster.kill('control');
@@ -390,21 +387,25 @@ void describe('a cluster on several hosts serves branches and survives failures'
     await cluster.start(host);
   }
 
-  test('a safekeeper that has lost its disk rejoins the quorum under a new node ID', async () => {
-    const dev = await cluster.connectionString('dev');
-    await despiteFailovers(() => cluster.sql(dev, 'CREATE TABLE IF NOT EXISTS asleep AS SELECT 7'));
-    await cluster.cli(['endpoints', 'suspend', idOf(dev)]);
-    await underLoad(async (committing) => {
-      await cluster.kill('safekeeper-3');
-      await startWithEmptyDisk('safekeeper-3');
-      await membersAre('1,2,4');
-      await cluster.kill('safekeeper-1'); // with safekeeper 1 down, a commit needs the newly added safekeeper
-      await committing();
-      await shows(dev, 'TABLE asleep', '7');
-      await cluster.start('safekeeper-1');
-    });
-    assert.equal(await stateOf('safekeeper-3'), undefined);
-  });
+  test(
+    'a safekeeper that has lost its disk rejoins the quorum under a new node ID',
+    slowIf(!hasNamespaces),
+    async () => {
+      const dev = await cluster.connectionString('dev');
+      await despiteFailovers(() => cluster.sql(dev, 'CREATE TABLE IF NOT EXISTS asleep AS SELECT 7'));
+      await cluster.cli(['endpoints', 'suspend', idOf(dev)]);
+      await underLoad(async (committing) => {
+        await cluster.kill('safekeeper-3');
+        await startWithEmptyDisk('safekeeper-3');
+        await membersAre('1,2,4');
+        await cluster.kill('safekeeper-1'); // with safekeeper 1 down, a commit needs the newly added safekeeper
+        await committing();
+        await shows(dev, 'TABLE asleep', '7');
+        await cluster.start('safekeeper-1');
+      });
+      assert.equal(await stateOf('safekeeper-3'), undefined);
+    },
+  );
 
   test('a replaced safekeeper does not count toward a quorum if it comes back', slowIf(!hasNamespaces), () =>
     underLoad(async () => {

@@ -7,13 +7,15 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import { promisify } from 'node:util';
 import { noMake, noMinio } from '../../clients/programs.ts';
+import { slowIf } from '../../extent.ts';
 import { executable } from '../../harness/cli.ts';
+import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { waitUntil } from '../../harness/platform.ts';
 
 const SOURCE = join(import.meta.dirname, '../compute/own-extension');
 
-test('an endpoint runs only where its extensions exist', { skip: noMinio || noMake }, async (context) => {
+test('an endpoint runs only where its extensions exist', slowIf(!hasNamespaces, noMinio || noMake), async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-compiled-'));
   chmodSync(directory, 0o755);
   const cluster = await TestCluster.start();

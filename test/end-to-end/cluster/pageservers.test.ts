@@ -9,7 +9,7 @@ import type { EndpointResponse } from '../../../src/api/v2/endpoints.ts';
 import type { ProjectCreated } from '../../../src/api/v2/projects.ts';
 import type { SafekeeperList } from '../../../src/api/v2/safekeepers.ts';
 import { noMinio } from '../../clients/programs.ts';
-import { slowIf } from '../../extent.ts';
+import { isSlowRun, slowIf } from '../../extent.ts';
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
 import { REAL_HEARTBEATS, TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
@@ -17,6 +17,7 @@ import { NO_BORROWING, waitUntil } from '../../harness/platform.ts';
 
 const noNamespaces = !hasNamespaces && 'only in "npm run test:hosts"';
 const ROWS = 20_000;
+const PAUSE_MS = isSlowRun || hasNamespaces ? 0 : 100;
 
 void describe('projects move between pageservers without losing data', { skip: noMinio }, () => {
   let cluster: TestCluster;
@@ -56,7 +57,7 @@ void describe('projects move between pageservers without losing data', { skip: n
        CREATE TABLE ${table}_rest AS TABLE ${table}`,
     );
     const reader = await cluster.connect(await newBranch());
-    const writers = startWriters(() => cluster.connect(main), history, generator(round));
+    const writers = startWriters(() => cluster.connect(main), history, generator(round), PAUSE_MS);
     const state = { isReading: true };
     const reading = (async () => {
       for (let page = 0; state.isReading; page = (page + 331) % 900, await sleep(50)) {
@@ -104,7 +105,7 @@ void describe('projects move between pageservers without losing data', { skip: n
     await assert.rejects(wrong, /404.*pageservers: pageserver-1, pageserver-2/);
   });
 
-  test('branch creations and deletions during project moves are not lost', async () => {
+  test('branch creations and deletions during project moves are not lost', slowIf(!hasNamespaces), async () => {
     const path = `/projects/${projectId}/branches`;
     const state = { isMoving: true };
     const moves = move()
@@ -122,14 +123,15 @@ void describe('projects move between pageservers without losing data', { skip: n
     );
   });
 
-  test("a stopping pageserver's projects move to other pageservers", () =>
+  test("a stopping pageserver's projects move to other pageservers", slowIf(!hasNamespaces), () =>
     underLoad(async (readsOn) => {
       const name = await ownerOf();
       assert.equal(await cluster.stop(name), 0);
       await readsOn();
       assert.equal(await ownerOf(), other(name));
       await cluster.start(name);
-    }));
+    }),
+  );
 
   test('projects stay on their pageservers when the control plane restarts', slowIf(!hasNamespaces), async () => {
     const generation = () => cluster.sql(cluster.metadataUrl, 'SELECT generation FROM attachments');

@@ -1,12 +1,21 @@
-/** Tests failover between two control planes. The tests depend on their order. CI runs one of them. */
+/** Tests failover between two control planes. The tests depend on their order. */
 import assert from 'node:assert/strict';
+import { mkdtempDisposableSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import { DatabaseSync } from 'node:sqlite';
 import { after, afterEach, before, describe, test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { readRecoveryKey } from '../../../src/base/trust/recovery-key-file.ts';
+import { openKeyring } from '../../../src/object-store/encryption/keyring.ts';
+import { openObjectStore } from '../../../src/object-store/open-object-store.ts';
+import { downloadState } from '../../../src/recovery/metadata.ts';
 import { noMinio } from '../../clients/programs.ts';
 import { isSlowRun, slowIf } from '../../extent.ts';
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';
 import { REAL_HEARTBEATS, TestCluster } from '../../harness/cluster.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
+import { waitUntil } from '../../harness/platform.ts';
 
 const START_TIME = 'SELECT pg_postmaster_start_time()::text';
 const isShort = !isSlowRun && !hasNamespaces;
@@ -44,7 +53,7 @@ void describe('a standby control plane takes over when the leader fails', { skip
     const asleep = await cluster.connectionString(name);
     await cluster.cli(['endpoints', 'suspend', /ep-[a-z0-9-]+/.exec(asleep)![0]]);
     const startedAt = await cluster.sql(main, START_TIME);
-    const writers = startWriters(() => cluster.connect(main), history, generator(branchCount));
+    const writers = startWriters(() => cluster.connect(main), history, generator(branchCount), isShort ? 100 : 0);
     const { acknowledged } = history;
     const old = cluster.leader;
     try {
@@ -85,8 +94,25 @@ void describe('a standby control plane takes over when the leader fails', { skip
     const revoked = cluster.apiKey;
     const [key] = await cluster.api<{ id: number }[]>('GET', '/api_keys');
     await cluster.api('DELETE', `/api_keys/${key!.id}`, { accept_known_passwords: true });
-    await failOver(context, (name) => cluster.kill(name));
+    await failOver(context, (name) => cluster.cli(['branches', 'create', 'before']).then(() => cluster.kill(name)));
     await assert.rejects(cluster.api('GET', '/projects', undefined, revoked), /401/);
+  });
+
+  test('a new leader uploads its own changes and those of the killed one', async () => {
+    await cluster.cli(['branches', 'create', 'after']);
+    using copy = mkdtempDisposableSync(join(tmpdir(), 'strata-upload-'));
+    Object.assign(process.env, cluster.objectStoreCredentials);
+    const keys = await openKeyring(
+      await openObjectStore(cluster.objectStoreUrl()),
+      readRecoveryKey(join(cluster.hosts.get('control').realDataDir, 'recovery-key')),
+    );
+    const store = await openObjectStore(cluster.objectStoreUrl(), { access: { dataKey: keys.dataKey } });
+    await waitUntil(async () => {
+      assert.ok((await downloadState(store, keys, copy.path)).nodeFile);
+      using database = new DatabaseSync(join(copy.path, 'state.db'));
+      const query = "SELECT 1 FROM branches WHERE state = 'ready' AND name IN ('before', 'after')";
+      return database.prepare(query).all().length === 2;
+    }, 'the bucket has both branches');
   });
 
   test('a standby control plane takes over when the leader stops', slowIf(!hasNamespaces), async (context) => {

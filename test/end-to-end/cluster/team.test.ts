@@ -1,4 +1,4 @@
-/** Repeats the tests of access rules, single sign-on, rehearsals and nginx in a cluster (platform/deployment.ts). */
+/** Repeats the tests of access rules, sign-on, rehearsals, nginx and agents in a cluster (platform/deployment.ts). */
 import assert from 'node:assert/strict';
 import { spawn } from 'node:child_process';
 import { once } from 'node:events';
@@ -13,7 +13,7 @@ const options = slow(noMinio || (hasNamespaces && 'the browser reaches the clust
 const FILES = [
   ...['platform/rights', 'platform/team', 'platform/console-sso', 'merge/requests-approval'],
   ...['branches/restricted-passwords', 'branches/rehearse', 'branches/rehearse-locks', 'merge/scripts-approval'],
-  'connect/reverse-proxy',
+  ...['connect/reverse-proxy', 'agents/task', 'agents/quotas'],
 ];
 
 for (const name of FILES) {

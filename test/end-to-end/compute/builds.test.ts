@@ -4,6 +4,7 @@ import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
 import { after, before, describe, test } from 'node:test';
 import { DEBIAN_BIN_DIR, noDebianPostgres } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { amcheck } from '../../harness/vanilla.ts';
 
@@ -156,7 +157,7 @@ void describe('builds of one Postgres major run side by side', { skip: noDebianP
     assert.equal((await buildsOf('debian'))['main'], 'npm');
   });
 
-  test('a change of build checks foreign keys, and names outdated generated columns and views', async () => {
+  test('a change of build checks foreign keys, and names outdated generated columns and views', slow(), async () => {
     await create('cased', '--pg-build', 'distribution');
     // U+10D0 and U+1C90 are a Georgian letter and its capital, which npm's ICU 60 lacks.
     await sql(
@@ -203,28 +204,32 @@ void describe('builds of one Postgres major run side by side', { skip: noDebianP
     assert.equal((await buildsOf('paths'))['main'], 'npm');
   });
 
-  test('a major upgrade to a build with another ICU and no LZ4 checks partitions and rebuilds indexes', async () => {
-    await create('upgraded', '--pg-build', 'distribution');
-    await sql('upgraded', `${WORDS}; ${HASHED}; ${LZ4_ENTRY}`);
-    const upgrade = () =>
-      platform.cli([
-        'branches',
-        'upgrade',
-        'main',
-        '--to',
-        '17',
-        '--pg-build',
-        'npm',
-        '--project',
-        'upgraded',
-        '--yes',
-      ]);
-    await assert.rejects(upgrade(), { stderr: /table public.t in database stratadb has rows in public.t0/ });
-    await sql('upgraded', 'DROP TABLE t');
-    assert.match((await upgrade()).stdout, /stratadb: .*public.urls_pkey, public.words_icu, public.words_partial/);
-  });
+  test(
+    'a major upgrade to a build with another ICU and no LZ4 checks partitions and rebuilds indexes',
+    slow(),
+    async () => {
+      await create('upgraded', '--pg-build', 'distribution');
+      await sql('upgraded', `${WORDS}; ${HASHED}; ${LZ4_ENTRY}`);
+      const upgrade = () =>
+        platform.cli([
+          'branches',
+          'upgrade',
+          'main',
+          '--to',
+          '17',
+          '--pg-build',
+          'npm',
+          '--project',
+          'upgraded',
+          '--yes',
+        ]);
+      await assert.rejects(upgrade(), { stderr: /table public.t in database stratadb has rows in public.t0/ });
+      await sql('upgraded', 'DROP TABLE t');
+      assert.match((await upgrade()).stdout, /stratadb: .*public.urls_pkey, public.words_icu, public.words_partial/);
+    },
+  );
 
-  test('--pg-bin-dir gives its build to new projects and to unrecorded ones, but moves no other', async () => {
+  test('--pg-bin-dir gives its build to new projects and to unrecorded ones, but moves no other', slow(), async () => {
     await create('earlier', '--pg-build', 'distribution');
     await platform.stop();
     {
@@ -246,19 +251,15 @@ void describe('builds of one Postgres major run side by side', { skip: noDebianP
   });
 });
 
-test(
-  'unrecorded branches get the build of the start that uploaded last',
-  { skip: noDebianPostgres },
-  async (context) => {
-    const args = ['--upload-interval', '10s'];
-    const platform = await TestPlatform.start({ args: ['--pg-version', '15', ...args] });
-    context.after(() => platform.destroy());
-    await platform.stop();
-    {
-      using database = new DatabaseSync(join(platform.dataDir, 'state.db'));
-      database.exec('UPDATE branches SET pg_build = NULL; UPDATE projects SET pg_build = NULL');
-    }
-    await platform.start(['--pg-bin-dir', DEBIAN_BIN_DIR, ...args]);
-    assert.match(platform.output, /have the build npm, and not that of --pg-bin-dir/);
-  },
-);
+test('unrecorded branches get the build of the start that uploaded last', slow(noDebianPostgres), async (context) => {
+  const args = ['--upload-interval', '10s'];
+  const platform = await TestPlatform.start({ args: ['--pg-version', '15', ...args] });
+  context.after(() => platform.destroy());
+  await platform.stop();
+  {
+    using database = new DatabaseSync(join(platform.dataDir, 'state.db'));
+    database.exec('UPDATE branches SET pg_build = NULL; UPDATE projects SET pg_build = NULL');
+  }
+  await platform.start(['--pg-bin-dir', DEBIAN_BIN_DIR, ...args]);
+  assert.match(platform.output, /have the build npm, and not that of --pg-bin-dir/);
+});

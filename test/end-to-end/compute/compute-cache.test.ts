@@ -4,13 +4,14 @@
  */
 import assert from 'node:assert/strict';
 import { suite, test } from 'node:test';
+import { slow } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { startWithSmallCache } from './small-cache.ts';
 
 const { platform, metric, isWithinLimit, areFilesWithinLimit, killPostgres, content } = await startWithSmallCache();
 
 suite('a compute works with a page cache smaller than its database', () => {
-  test('a full compute cache evicts new tables and indexes, but not unlogged ones', async () => {
+  test('a full compute cache evicts new tables and indexes, but not unlogged ones', slow(), async () => {
     const rows =
       'SELECT n, ARRAY[n % 1000] AS tags, point(n, n) AS at, md5(n::text) AS name ' +
       'FROM generate_series(1, 30000) n';
@@ -79,7 +80,7 @@ suite('a compute works with a page cache smaller than its database', () => {
     for (let round = 0; round < 2; round++) {
       // Update one row in every page.
       await platform.psql('UPDATE pgbench_accounts SET filler = bid WHERE aid % 60 = 0');
-      await platform.pgbench({ clients: 4, seconds: 3 });
+      await platform.pgbench({ clients: 4, transactions: 200 });
       await waitUntil(() => isWithinLimit(), 'what was written has left, too');
       const original = await content();
       await platform.cli(['branches', 'create', '--name', `copy-${round}`]);

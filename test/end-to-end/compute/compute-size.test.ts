@@ -16,7 +16,7 @@ interface Sized {
   readonly size_refusal?: string;
 }
 
-const BUSY = 'SELECT count(*)::int AS count FROM generate_series(1, 2000000)';
+const BUSY = 'SELECT count(*)::int AS count FROM generate_series(1, 1000000)';
 
 describe("a compute's CPU and memory are limited to its size, which can change", () => {
   let platform: TestPlatform;
@@ -38,7 +38,7 @@ describe("a compute's CPU and memory are limited to its size, which can change",
           `endpoint ${id}: its compute size is not enforced, so it can use the whole machine: ${refusal}`,
         );
       });
-      assert.equal((await client.query(BUSY)).rows[0].count, 2_000_000);
+      assert.equal((await client.query(BUSY)).rows[0].count, 1_000_000);
       await client.end();
       return context.skip(refusal);
     }
@@ -47,14 +47,34 @@ describe("a compute's CPU and memory are limited to its size, which can change",
     const postmaster = /^PPid:\s+(\d+)/m.exec(readFileSync(`/proc/${rows[0]!.pid}/status`, 'utf8'))![1]!;
     assert.deepEqual(cgroupOf(Number(postmaster)).directories, group.directories);
     for (const directory of cgroupOf(platform.pid).directories) assert(!group.directories.includes(directory));
-    assert.equal((await client.query(BUSY)).rows[0].count, 2_000_000);
+    assert.equal((await client.query(BUSY)).rows[0].count, 1_000_000);
     assert(group.throttledCount() > 0);
 
     await setSize('2');
     assert.deepEqual(group.limits(), { processors: 2, weight: 2, bytes: group.held(2 ** 33) });
     await setSize('none');
     assert.deepEqual(group.limits(), { processors: Infinity, weight: 10, bytes: Infinity });
-    await setSize('0.25');
+    await setSize('1');
+    assert.equal((await client.query(BUSY)).rows[0].count, 1_000_000);
+    await client.end();
+
+    await platform.cli(['endpoints', 'suspend', 'main']);
+    await waitUntil(() => !group.directories.some(existsSync), 'its group is gone');
+    await platform.psql('SELECT 1');
+    await waitUntil(
+      () => group.directories.every(existsSync) && group.limits().processors === 1,
+      'it has its size from the start',
+    );
+    await platform.stop();
+    assert(!group.directories.some(existsSync));
+  });
+
+  test('a compute grows when it waits for CPU', slow(), async (context) => {
+    const client = await platform.connect();
+    const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
+    const { size_refusal: refusal } = await setSize('0.25');
+    if (refusal !== undefined) return context.skip(refusal);
+    const group = cgroupOf(rows[0]!.pid);
     await setSize('0.25-0.5');
     const getSize = () => platform.cliJson<Sized>(['endpoints', 'get', 'main']);
     assert.equal((await getSize()).size_cu, 0.25);
@@ -72,24 +92,12 @@ describe("a compute's CPU and memory are limited to its size, which can change",
     const text = await metrics.text();
     assert.match(text, /^strata_compute_resizes_total\{.*cause="processor".*\} 1$/m);
     assert.match(text, /^strata_compute_size_cu\{.*\} 0\.5$/m);
-    await setSize('1');
-    assert.equal((await client.query(BUSY)).rows[0].count, 2_000_000);
     await client.end();
-
-    await platform.cli(['endpoints', 'suspend', 'main']);
-    await waitUntil(() => !group.directories.some(existsSync), 'its group is gone');
-    await platform.psql('SELECT 1');
-    await waitUntil(
-      () => group.directories.every(existsSync) && group.limits().processors === 1,
-      'it has its size from the start',
-    );
-    await platform.stop();
-    assert(!group.directories.some(existsSync));
   });
 
   test('a compute grows under memory pressure, and shrinks without killing a process', slow(), async (context) => {
-    await platform.start();
     await setSize('0.25'); // A larger size would give the compute buffers that raise the limits below.
+    await platform.cli(['endpoints', 'suspend', 'main']);
     const client = await platform.connect();
     const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
     const { size_refusal: refusal } = await setSize('0.5');

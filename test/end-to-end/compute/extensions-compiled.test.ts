@@ -8,6 +8,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { noMake } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const SOURCE = join(import.meta.dirname, 'own-extension');
@@ -42,7 +43,7 @@ describe("an operator's own extension", { skip }, () => {
     assert.equal(await platform.psql(`SELECT count(*) FROM pg_available_extensions WHERE name = 'sample'`), '1');
   });
 
-  test("compiles with headers from a newer toolchain, such as conda-forge's for Postgres 18", async () => {
+  test("compiles with headers from a newer toolchain, such as conda-forge's for Postgres 18", slow(), async () => {
     const { stdout } = await platform.cli(['extensions', 'install', SOURCE, '--pg-version', '18', '--pg-build', 'npm']);
     assert.match(stdout, /installed sample for Postgres 18/);
   });

@@ -15,6 +15,7 @@ import {
   noDebianCron,
   noDebianPostgis,
 } from '../../clients/programs.ts';
+import { isSlowRun, scaled, slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const DEBIAN = ['--pg-version', '15', '--pg-bin-dir', DEBIAN_BIN_DIR];
@@ -24,7 +25,7 @@ async function branch(platform: TestPlatform, name: string): Promise<string> {
   return (await platform.cli(['connection-string', name])).stdout.trim();
 }
 
-test('PostGIS works if the platform is started with --allow-extensions', { skip: noDebianPostgis }, async (context) => {
+test('PostGIS works if the platform is started with --allow-extensions', slow(noDebianPostgis), async (context) => {
   const debian = await TestPlatform.start({ args: [...DEBIAN, '--allow-extensions', 'postgis'] });
   context.after(() => debian.destroy());
   await debian.psql(`
@@ -51,7 +52,7 @@ test('PostGIS works if the platform is started with --allow-extensions', { skip:
   assert.equal(await debian.psql(srids, empty), '990001\n0');
 });
 
-test('a pgvector hnsw index works on a new branch', { skip: noCondaPgvector }, async (context) => {
+test('a pgvector hnsw index works on a new branch', slow(noCondaPgvector), async (context) => {
   const args = ['--pg-version', '18', '--pg-bin-dir', CONDA_BIN_DIR];
   const conda = await TestPlatform.start({ args });
   context.after(() => conda.destroy());
@@ -100,7 +101,7 @@ describe('pg_cron runs jobs without superuser rights, and not on child branches'
     await platform.psql('SELECT 1');
   }
 
-  test('CREATE EXTENSION pg_cron works once it is preloaded and cron.database_name is set', async () => {
+  test('CREATE EXTENSION pg_cron works once it is preloaded and cron.database_name is set', scaled(), async () => {
     const create = () => platform.psql('CREATE EXTENSION pg_cron');
     await assert.rejects(create(), { hint: /projects update PROJECT --preload pg_cron/ });
     await assert.rejects(platform.cli(['projects', 'update', project, '--preload', 'pg_corn']), /pg_corn.*pg_cron/);
@@ -114,7 +115,7 @@ describe('pg_cron runs jobs without superuser rights, and not on child branches'
     assert.doesNotMatch((await platform.cli(['dump', '--', '--schema-only'])).stdout, /^(GRANT|REVOKE) .* cron\b/m);
   });
 
-  test('a pg_cron job runs as its creator, and user SQL never runs as a superuser', async () => {
+  test('a pg_cron job runs as its creator, and user SQL never runs as a superuser', scaled(), async () => {
     await platform.psql(`
       CREATE TABLE done (job text, who text, session text);
       CREATE TABLE trapped (who text);
@@ -155,7 +156,7 @@ describe('pg_cron runs jobs without superuser rights, and not on child branches'
     await platform.psql(`SELECT cron.unschedule('worker')`, worker.href);
   });
 
-  test('a child branch runs no pg_cron jobs, but a merge copies its new jobs to the parent', async () => {
+  test('a child branch runs no pg_cron jobs, but a merge copies its new jobs to the parent', scaled(), async () => {
     const dev = await branch(platform, 'dev');
     await startAnew();
     await waitUntil(isDone('count(*) = 2 FROM done'), 'the job has run in the original');
@@ -169,7 +170,8 @@ describe('pg_cron runs jobs without superuser rights, and not on child branches'
     await platform.cli(['branches', 'merge', 'dev']);
     assert.equal(await platform.psql(`SELECT string_agg(jobname, ' ' ORDER BY jobname) FROM cron.job`), 'mine new');
     assert.equal(await platform.psql('SELECT count(*) FROM done'), '2');
-    await waitUntil(isDone('count(*) > 0 FROM made'), 'the job that came with the merge runs', 90_000);
+    // pg_cron starts this job at the next full minute.
+    if (isSlowRun) await waitUntil(isDone('count(*) > 0 FROM made'), 'the job that came with the merge runs', 90_000);
     const { id } = await platform.cliJson<{ id: string }>(['endpoints', 'create', 'main', '--read-only']);
     const { stdout } = await platform.cli(['connection-string', id]);
     assert.equal(await platform.psql('SELECT count(*) FROM cron.job', stdout.trim()), '2');
@@ -200,7 +202,7 @@ describe('pg_cron runs jobs without superuser rights, and not on child branches'
     assert.equal(await platform.psql(`SELECT cron.unschedule(jobid) ${yearly}`), 't\nt');
   });
 
-  test('an endpoint suspends only after its running pg_cron job has finished', async () => {
+  test('an endpoint suspends only after its running pg_cron job has finished', slow(), async () => {
     await platform.psql(`SELECT cron.schedule('long', '@reboot', 'SELECT pg_sleep(6)')`);
     await platform.api('PATCH', endpoint, { endpoint: { suspend_timeout_seconds: 1 } });
     await startAnew();

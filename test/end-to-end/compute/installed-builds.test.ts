@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { promisify } from 'node:util';
 import { CONDA_BIN_DIR, DEBIAN_BIN_DIR, noCondaPostgres, noDebianPostgres, noPsql } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { NetworkNamespace } from '../../harness/network-namespace.ts';
 import { QUORUM, TestPlatform } from '../../harness/platform.ts';
 import { checkVersion, placeOf } from './version-workload.ts';
@@ -16,7 +17,7 @@ const INSTALLED = [
 ] as const;
 
 for (const { name, binDir, pgVersion, skip, hostNumber } of INSTALLED) {
-  describe(`Strata runs on ${name} build of Postgres, selected with --pg-bin-dir`, { skip }, () => {
+  describe(`Strata runs on ${name} build of Postgres, selected with --pg-bin-dir`, slow(skip), () => {
     let platform: TestPlatform;
 
     before(async () => {

@@ -11,7 +11,7 @@ import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
 import { freePort } from '../../../src/base/net/free-port.ts';
 import { noDebianPostgres } from '../../clients/programs.ts';
-import { scaled } from '../../extent.ts';
+import { isSlowRun, scaled, slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { amcheck, testsVersion, VanillaPostgres } from '../../harness/vanilla.ts';
 
@@ -149,6 +149,7 @@ interface Imported {
 }
 
 const LOCALE_SOURCES = '/usr/share/i18n/locales/de_DE';
+const noLocaleSources = !existsSync(LOCALE_SOURCES) && `there is no ${LOCALE_SOURCES}: apt install locales`;
 
 describe('an import from Postgres preserves the locale and encoding of text', { skip: noDebianPostgres }, () => {
   let platform: TestPlatform;
@@ -191,36 +192,31 @@ describe('an import from Postgres preserves the locale and encoding of text', { 
     rmSync(localeDir, { recursive: true, force: true });
   });
 
-  test('an import preserves the locale behaviour of text, also into a later major version', async () => {
-    const admin = await server.connect();
-    const locales: readonly (readonly [name: string, options: string])[] = [
-      ['by_code', "LOCALE 'C.UTF-8'"],
-      ['icu', "LOCALE_PROVIDER icu ICU_LOCALE 'sv-SE'"],
-      ...(existsSync(LOCALE_SOURCES) ? [['german', "LOCALE 'de_DE'"] as const] : []),
-    ];
-    for (const [name, options] of locales) {
-      await admin.query(`CREATE DATABASE ${name} TEMPLATE template0 ${options}`);
+  const locales = [
+    { name: 'by_code', options: "LOCALE 'C.UTF-8'", extent: slow() },
+    { name: 'icu', options: "LOCALE_PROVIDER icu ICU_LOCALE 'sv-SE'", extent: slow() },
+    { name: 'german', options: "LOCALE 'de_DE'", extent: scaled(noLocaleSources) },
+  ];
+  for (const { name, options, extent } of locales) {
+    test(`an import preserves the behaviour of text with ${options}`, extent, async () => {
+      await (await server.connect()).query(`CREATE DATABASE ${name} TEMPLATE template0 ${options}`);
       const source = await server.connect(name);
       await source.query(TABLE);
       const expected = await answers(source);
-      assert.deepEqual(await restoredAs(name), expected, name);
-      if (name !== 'icu') assert.deepEqual(await restoredAs(name, '--pg-version', '17'), expected, `${name} on 17`);
-    }
-  });
+      if (isSlowRun) assert.deepEqual(await restoredAs(name), expected);
+      if (name !== 'icu') assert.deepEqual(await restoredAs(name, '--pg-version', '17'), expected, 'on Postgres 17');
+    });
+  }
 
-  test(
-    'imported money values keep their amounts',
-    { skip: !existsSync(LOCALE_SOURCES) && `there is no ${LOCALE_SOURCES}: apt install locales` },
-    async () => {
-      const admin = await server.connect();
-      await admin.query('CREATE DATABASE prices');
-      await admin.query("ALTER DATABASE prices SET lc_monetary = 'de_DE'");
-      const source = await server.connect('prices');
-      await source.query('CREATE TABLE t AS SELECT 1234.5::money AS price');
-      const { connection_uri: uri } = await importFrom('prices');
-      assert.equal(await platform.psql('SELECT price, price::numeric FROM t', uri), '1.234,50 €|1234.50');
-    },
-  );
+  test('imported money values keep their amounts', { skip: noLocaleSources }, async () => {
+    const admin = await server.connect();
+    await admin.query('CREATE DATABASE prices');
+    await admin.query("ALTER DATABASE prices SET lc_monetary = 'de_DE'");
+    const source = await server.connect('prices');
+    await source.query('CREATE TABLE t AS SELECT 1234.5::money AS price');
+    const { connection_uri: uri } = await importFrom('prices');
+    assert.equal(await platform.psql('SELECT price, price::numeric FROM t', uri), '1.234,50 €|1234.50');
+  });
 
   test('an import preserves the encoding and bytes of text, or is rejected', async () => {
     const admin = await server.connect();

@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import type { Endpoint } from '../../../src/api/v2/endpoints.ts';
 import type { ComputeResources } from '../../../src/api/v2/monitoring.ts';
+import { slow } from '../../extent.ts';
 import { cgroupOf } from '../../harness/scarcity/cgroup.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
@@ -135,20 +136,24 @@ test('a user sets shared_buffers within the size and the host, which restarts th
   assert.equal(await buffers(), '256MB');
 });
 
-test('an import restarts a new project with buffers for its data, and only advises an existing branch', async () => {
-  await platform.psql(
-    `DROP TABLE wide; CREATE TABLE full_pages AS SELECT repeat('x', 1000) FROM generate_series(1, 120000)`,
-  );
-  const source = platform.connectionString;
-  const created = await platform.cliJson<{ connection_uri: string }>(['import', source, '--name', 'imported']);
-  assert.equal(await buffers(created.connection_uri), '256MB');
-  assert.equal(await platform.psql('SELECT count(*) FROM full_pages', created.connection_uri), '120000');
+test(
+  'an import restarts a new project with buffers for its data, and only advises an existing branch',
+  slow(),
+  async () => {
+    await platform.psql(
+      `DROP TABLE IF EXISTS wide; CREATE TABLE full_pages AS SELECT repeat('x', 1000) FROM generate_series(1, 120000)`,
+    );
+    const source = platform.connectionString;
+    const created = await platform.cliJson<{ connection_uri: string }>(['import', source, '--name', 'imported']);
+    assert.equal(await buffers(created.connection_uri), '256MB');
+    assert.equal(await platform.psql('SELECT count(*) FROM full_pages', created.connection_uri), '120000');
 
-  await platform.cli(['projects', 'create', '--name', 'existing']);
-  const { stdout: uri } = await platform.cli(['connection-string', '--project', 'existing']);
-  const session = await platform.connect(uri.trim());
-  const { stderr } = await platform.cli(['import', source, '--project', 'existing']);
-  assert.match(stderr, /^note: shared_buffers is 128MB, but the data now calls for 256MB/m);
-  assert.deepEqual((await session.query('SHOW shared_buffers')).rows, [{ shared_buffers: '128MB' }]);
-  await session.end();
-});
+    await platform.cli(['projects', 'create', '--name', 'existing']);
+    const { stdout: uri } = await platform.cli(['connection-string', '--project', 'existing']);
+    const session = await platform.connect(uri.trim());
+    const { stderr } = await platform.cli(['import', source, '--project', 'existing']);
+    assert.match(stderr, /^note: shared_buffers is 128MB, but the data now calls for 256MB/m);
+    assert.deepEqual((await session.query('SHOW shared_buffers')).rows, [{ shared_buffers: '128MB' }]);
+    await session.end();
+  },
+);

@@ -7,6 +7,7 @@ import { after, before, suite, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { isReachableBy, type UnixUser } from '../../../src/compute/process/installation.ts';
+import { slowIf } from '../../extent.ts';
 import { executable } from '../../harness/cli.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { ALLOCATE_FOREVER, keep, parentMemoryGroup, SmallMemory } from '../../harness/scarcity/small-memory.ts';
@@ -91,7 +92,11 @@ const parentGroup = await parentMemoryGroup();
 for (const user of [undefined, NOBODY]) {
   const cannotRead = user !== undefined && !isReachableBy(user, executable) && 'the user cannot read the repository';
   const skip = (parentGroup === undefined && 'needs root and cgroup v1') || cannotRead;
-  suite(`a host that runs out of memory, with Strata as ${user?.name ?? 'root'}`, { skip }, () => shortageTests(user));
+  suite(
+    `a host that runs out of memory, with Strata as ${user?.name ?? 'root'}`,
+    slowIf(user !== undefined, skip),
+    () => shortageTests(user),
+  );
 }
 
 function shortageTests(user: UnixUser | undefined): void {

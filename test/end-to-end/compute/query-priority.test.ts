@@ -8,6 +8,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { SAMPLE_MS } from '../../../src/agent/resources/priority-decision.ts';
 import { canRestorePriority } from '../../../src/agent/resources/query-priority.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const WAIT_MS = 120_000;
@@ -47,7 +48,7 @@ function isLowered(pid: number): boolean {
   return getPriority(pid) >= Math.min(19, OWN_NICE + 5) && !(HAS_AUTOGROUPS && hasNormalAutogroup(pid));
 }
 
-test('queries that overload the CPUs get a lower priority than Strata until they end', { skip }, async (t) => {
+test('queries that overload the CPUs get a lower priority than Strata until they end', slow(skip), async (t) => {
   if (availableParallelism() > 2) useTwoCpus();
   const platform = await TestPlatform.start();
   t.after(() => platform.destroy());

@@ -2,13 +2,13 @@
 import assert from 'node:assert/strict';
 import { suite, test } from 'node:test';
 import { parseLsn } from '../../../src/postgres/lsn.ts';
+import { slow } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { startWithSmallCache } from './small-cache.ts';
 
-const { platform, metric, isWithinLimit, areFilesWithinLimit, content } = await startWithSmallCache();
-
-suite('a read replica works with a page cache smaller than its database', () => {
+suite('a read replica works with a page cache smaller than its database', slow(), () => {
   test('a replica with a full cache evicts pages, and still returns the rows of its replay LSN', async () => {
+    const { platform, metric, isWithinLimit, areFilesWithinLimit, content } = await startWithSmallCache();
     // The default shared buffers hold the whole database, so the test must push replayed pages out of them.
     // `pg_buffercache_evict` exists only from Postgres 17 on. Older versions get small buffers instead.
     const canEvictBuffers = Number(await platform.psql('SHOW server_version_num')) >= 170_000;

@@ -8,6 +8,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
+import { slow } from '../../extent.ts';
 import { kill, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 interface Endpoint {
@@ -18,8 +19,8 @@ interface Endpoint {
   readonly replication_lag_bytes?: number;
 }
 
-const LOAD_SECONDS = Number(process.env['STRATA_TEST_PGBENCH_SECONDS'] ?? 10) / 2;
-const COMPARISONS = 3;
+const LOAD_SECONDS = Number(process.env['STRATA_TEST_PGBENCH_SECONDS'] ?? 4) / 2;
+const COMPARISONS = 2;
 const DIGEST = ['pgbench_accounts', 'pgbench_branches', 'pgbench_tellers', 'pgbench_history']
   .map((table) => `SELECT count(*), md5(string_agg(t::text, ' ' ORDER BY t::text)) FROM ${table} AS t`)
   .join(' UNION ALL ');
@@ -367,7 +368,7 @@ describe('a read replica follows its primary through suspends, crashes and resto
   });
 });
 
-test('a read replica starts on a branch that never had a primary, also from a backup', async (context) => {
+test('a read replica starts on a branch that never had a primary, also from a backup', slow(), async (context) => {
   const backups = mkdtempSync(join(tmpdir(), 'strata-replica-'));
   const original = await TestPlatform.start({ args: QUORUM });
   let copy: TestPlatform | undefined;

@@ -6,6 +6,7 @@ import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { after, before, describe, test } from 'node:test';
+import { slow } from '../../extent.ts';
 import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 
@@ -80,7 +81,7 @@ describe('sequences, free space maps and statistics survive compute restarts', (
     return (await platform.cli(['connection-string', branch])).stdout.trim();
   }
 
-  test('a heavily updated table bloats no more than in plain Postgres, despite repeated kills', async () => {
+  test('a heavily updated table bloats no more than in plain Postgres, despite repeated kills', slow(), async () => {
     await using vanilla = new VanillaPostgres(17);
     await vanilla.initdb();
     await vanilla.start();

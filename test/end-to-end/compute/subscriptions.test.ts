@@ -15,6 +15,7 @@ import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { freePort } from '../../../src/base/net/free-port.ts';
+import { slow } from '../../extent.ts';
 import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { noSubscriptions } from '../../harness/scarcity/publisher.ts';
 import { directoryForExports, VanillaPostgres } from '../../harness/vanilla.ts';
@@ -171,7 +172,7 @@ describe('a branch subscribes to another Postgres, and applies each change once'
     }
   });
 
-  test('a subscription loses no rows if the platform is killed while its compute is starting', async () => {
+  test('a subscription loses no rows if the platform is killed while its compute is starting', slow(), async () => {
     const other = await TestPlatform.start();
     try {
       await other.psql('CREATE TABLE feed (id int, body text)');
@@ -239,7 +240,7 @@ describe('a branch subscribes to another Postgres, and applies each change once'
     assert.deepEqual((await client.query(progress)).rows, [{ subenabled: false, subslotname: null, is_kept: true }]);
   });
 
-  test('an import disables subscriptions, but later compute starts do not disable them again', async () => {
+  test('an import disables subscriptions, but later compute starts do not disable them again', slow(), async () => {
     const target = join(directoryForExports(), 'data');
     await platform.cli(['export', 'main', '--pgdata', target]);
     const elsewhere = new VanillaPostgres(version, target);

@@ -7,6 +7,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { findPackage } from '../../../src/compute/process/installation-packages.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 const build = mkdtempSync(join(tmpdir(), 'strata-unsupported-'));
@@ -38,7 +39,7 @@ test('Strata refuses to start, and says why, if the Postgres build lacks a requi
   await assert.rejects(start, /this Postgres is not supported: it does not export fmgr_nbuiltins: use an unmodified/);
 });
 
-test('an unsupported Postgres build fails a connection with the reason, and loses no data', async (t) => {
+test('an unsupported Postgres build fails a connection with the reason, and loses no data', slow(), async (t) => {
   install(original);
   const platform = await TestPlatform.start({ args });
   t.after(() => platform.destroy());

@@ -1,9 +1,8 @@
 /** Tests projects of every supported Postgres major version on one platform. */
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
-import { scaled } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { QUORUM, TestPlatform } from '../../harness/platform.ts';
-import { testsVersion } from '../../harness/vanilla.ts';
 import { checkVersion, placeOf, restartCold } from './version-workload.ts';
 
 describe('one platform runs projects of different Postgres major versions', () => {
@@ -17,21 +16,16 @@ describe('one platform runs projects of different Postgres major versions', () =
   });
 
   for (const version of [15, 16, 18, 19]) {
-    if (!testsVersion(version, 15)) continue;
-    test(
-      `Postgres ${version} gives the same results after a cold start, a suspend and branching`,
-      scaled(),
-      async () => {
-        const args = ['projects', 'create', '--name', `of-${version}`, '--pg-version', String(version)];
-        const created = await platform.cliJson<{
-          project: { id: string; pg_version: number };
-          connection_uris: { connection_uri: string }[];
-        }>(args);
-        assert.equal(created.project.pg_version, version);
-        const uri = created.connection_uris[0]?.connection_uri ?? '';
-        await checkVersion(await placeOf(platform, created.project.id, uri), version);
-      },
-    );
+    test(`Postgres ${version} gives the same results after a cold start, a suspend and branching`, slow(), async () => {
+      const args = ['projects', 'create', '--name', `of-${version}`, '--pg-version', String(version)];
+      const created = await platform.cliJson<{
+        project: { id: string; pg_version: number };
+        connection_uris: { connection_uri: string }[];
+      }>(args);
+      assert.equal(created.project.pg_version, version);
+      const uri = created.connection_uris[0]?.connection_uri ?? '';
+      await checkVersion(await placeOf(platform, created.project.id, uri), version);
+    });
   }
 
   test('an owner can use the features that are new in Postgres 19', async () => {
@@ -90,7 +84,7 @@ describe('one platform runs projects of different Postgres major versions', () =
     assert.match(stdout, /CREATE PUBLICATION q FOR ALL TABLES EXCEPT \(.*hidden\), ALL SEQUENCES/);
   });
 
-  test('Strata starts without waiting for the initdb of a new default Postgres version', async () => {
+  test('Strata starts without waiting for the initdb of a new default Postgres version', slow(), async () => {
     await platform.stop();
     await platform.start(['--pg-version', '16']);
     assert.doesNotMatch(platform.output, /initialising/);

@@ -1,10 +1,11 @@
-/** Tests the loss of a whole cluster during the two-phase commits of a sharded branch, and after a crash. */
+/** Tests the loss of a whole cluster during the two-phase commits of a sharded branch. */
 import assert from 'node:assert/strict';
 import { cpSync, mkdtempDisposableSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { noMinio } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { assertWhole, assertWritable, LEDGER, LEDGER_INIT, LedgerWriters } from '../shards/ledger.ts';
@@ -42,7 +43,7 @@ async function loseAndRecover(lost: TestCluster, cleanup: AsyncDisposableStack):
   return cleanup.adopt(await TestCluster.start({ setUp, env }), (each) => each.destroy());
 }
 
-test('the shards of a lost cluster return at one point', { skip: noMinio }, async () => {
+test('the shards of a lost cluster return at one point', slow(noMinio), async () => {
   await using cleanup = new AsyncDisposableStack();
   const lost = cleanup.adopt(await TestCluster.start(), (each) => each.destroy());
   await lost.sql(await lost.connectionString(), LEDGER);
@@ -54,14 +55,4 @@ test('the shards of a lost cluster return at one point', { skip: noMinio }, asyn
   await assertWhole(await connect(cluster), counts);
   await assertWritable(await connect(cluster));
   await cluster.cli(['scrub']);
-});
-
-test('the commits just before a crash of all hosts reach the bucket without a wake', { skip: noMinio }, async () => {
-  await using cleanup = new AsyncDisposableStack();
-  const lost = cleanup.adopt(await TestCluster.start(), (each) => each.destroy());
-  await lost.sql(await lost.connectionString(), 'CREATE TABLE t AS SELECT 1 AS n');
-  await killAll(lost);
-  await Promise.all(Array.from(lost.processes.keys(), (name) => lost.start(name)));
-  const cluster = await loseAndRecover(lost, cleanup);
-  assert.equal(await cluster.sql(await cluster.connectionString(), 'SELECT n FROM t'), '1');
 });

@@ -6,6 +6,7 @@ import { after, before, test } from 'node:test';
 import { TEMPLATE_TENANT_ID } from '../../../src/api/cluster/attachments.ts';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import { openObjectStore } from '../../../src/object-store/open-object-store.ts';
+import { scaled, slow } from '../../extent.ts';
 import { type TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { assertScrubIsClean, LostMachines } from './lost-machines.ts';
 
@@ -38,7 +39,7 @@ before(async () => {
 });
 after(() => machines[Symbol.asyncDispose]());
 
-test('the loss of the newest metadata object is noticed', async () => {
+test('the loss of the newest metadata object is noticed', scaled(), async () => {
   await machines.remove(platform);
   const revert = machines.snapshot('metadata');
   rmSync((await pathsOf('^metadata/')).at(-1)!);
@@ -46,7 +47,7 @@ test('the loss of the newest metadata object is noticed', async () => {
   revert();
 });
 
-test('nothing is lost with a corrupt object that all branches need', async () => {
+test('nothing is lost with a corrupt object that all branches need', scaled(), async () => {
   const shared = ['^platform', '^keyring/\\w+-\\w+$', '^metadata/.*-0{8}$', `^indexes/${TEMPLATE_TENANT_ID}`];
   for (const pattern of [...shared, 'heartbeat$']) await corrupt(pattern);
   assert.deepEqual((await machines.recover('--accept-takeover')).damage, []);
@@ -55,7 +56,7 @@ test('nothing is lost with a corrupt object that all branches need', async () =>
   await assertScrubIsClean(platform);
 });
 
-test('a corrupt index or WAL object is found before the claim, and costs only its branches', async () => {
+test('a corrupt index or WAL object is found before the claim, and costs only its branches', slow(), async () => {
   for (const name of ['no-index', 'no-wal']) await platform.cli(['branches', 'create', name]);
   await platform.cli(['branches', 'create', 'child', '--parent', 'no-index']);
   const [indexId, walId] = [await timelineOf('no-index'), await timelineOf('no-wal')];

@@ -13,6 +13,7 @@ import type { Follow } from '../../../src/api/v2/follow/follows.ts';
 import { listAll } from '../../../src/object-store/object-store.ts';
 import { S3Store } from '../../../src/object-store/s3-store.ts';
 import { noMinio } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { runCommand } from '../../harness/cli.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../harness/platform.ts';
@@ -20,7 +21,7 @@ import { type MinioServer, startMinio } from '../../object-store/s3-servers.ts';
 import { failure, FollowedProject } from '../follow/followed-platform.ts';
 import { LEDGER, LEDGER_INIT } from '../shards/ledger.ts';
 
-void describe('a recovery drill', { skip: noMinio }, () => {
+void describe('a recovery drill', slow(noMinio), () => {
   let root: string;
   let minio: MinioServer;
   let source: FollowedSource;

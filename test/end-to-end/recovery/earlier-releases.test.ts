@@ -11,6 +11,7 @@ import type { Endpoint } from '../../../src/api/v2/endpoints.ts';
 import type { ReviewAnswer } from '../../../src/api/v2/merges.ts';
 import type { DoctorReport } from '../../../src/api/v2/monitoring.ts';
 import type { ShardList } from '../../../src/api/v2/shards.ts';
+import { isSlowRun, scaled } from '../../extent.ts';
 import { runCommand } from '../../harness/cli.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import {
@@ -26,11 +27,13 @@ import {
 import { SAMPLES, UnpackedSample } from '../../stored-data/unpacked-sample.ts';
 
 const YEAR_HOURS = 365 * 24;
+/** The default suite opens every sample, but restarts only this one, and approves only its merge request. */
+const LATEST = '0.19.0';
 const WRONG_PASSWORD = /password authentication failed/;
 
 for (const file of readdirSync(SAMPLES).filter((name) => name.endsWith('.tar.zst'))) {
   const name = basename(file, '.tar.zst');
-  void describe(`the sample ${name}`, () => testSample(name));
+  void describe(`the sample ${name}`, scaled(), () => testSample(name));
 }
 
 function testSample(name: string): void {
@@ -152,6 +155,8 @@ function testSample(name: string): void {
     child = await createChild(platform, main);
     await sql(child, `UPDATE added SET writer = writer || ' and child'`);
   });
+
+  if (!isSlowRun && name !== LATEST) return;
 
   test('still has all rows after a restart, when its retention period has passed', async () => {
     assert.equal(await platform.stop(), 0);

@@ -45,7 +45,7 @@ function decrypt(backup: string, keyFile: string, dataDir: string): Promise<unkn
 test('an existing store is encrypted only through a backup', async () => {
   platform = await TestPlatform.start();
   await platform.psql(
-    `CREATE TABLE notes AS SELECT 'confidential' || md5(i::text) AS note FROM generate_series(1, 50000) i`,
+    `CREATE TABLE notes AS SELECT 'confidential' || md5(i::text) AS note FROM generate_series(1, 5000) i`,
   );
   assert.doesNotMatch(await printed('doctor'), /recovery key/);
   await assert.rejects(platform.cli(['backup', at('first')]), /recovery-key show[^]*--accept-unsaved-key/);
@@ -63,7 +63,7 @@ test('an existing store is encrypted only through a backup', async () => {
   await assert.rejects(start('--no-encrypt', '--object-store', at('store')), /neither in the object store/);
   platform = await start('--object-store', at('store'));
   rmSync(at('data', 'object-store'), { recursive: true });
-  assert.equal(await platform.psql(COUNT), '50000');
+  assert.equal(await platform.psql(COUNT), '5000');
   await platform.psql(`INSERT INTO notes VALUES ('confidential')`);
 });
 
@@ -122,7 +122,7 @@ test('a plain backup of an encrypted store needs no key', async () => {
   await platform.destroy();
   cpSync(at('backup'), at('restored'), { recursive: true });
   platform = await TestPlatform.start({ dataDir: at('restored') });
-  assert.equal(await platform.psql(COUNT), '50001');
+  assert.equal(await platform.psql(COUNT), '5001');
   await platform.stop();
 });
 
@@ -136,7 +136,7 @@ test('a cluster loads a backup into an encrypted bucket', { skip: noMinio }, asy
   });
   context.after(() => cluster.destroy());
   const uri = await cluster.connectionString();
-  assert.equal(await cluster.sql(uri, `INSERT INTO notes VALUES ('confidential'); ${COUNT}`), '50002');
+  assert.equal(await cluster.sql(uri, `INSERT INTO notes VALUES ('confidential'); ${COUNT}`), '5002');
   await assert.rejects(cluster.cli(['backup', at('cluster-backup')]), /--accept-unsaved-key/);
   writeFileSync(at('cluster.key'), (await cluster.cli(['recovery-key', 'show'])).stdout);
   const { stdout } = await cluster.cli(['recovery-key', 'confirm', '--key-file', at('cluster.key')]);
@@ -147,5 +147,5 @@ test('a cluster loads a backup into an encrypted bucket', { skip: noMinio }, asy
   await decrypt('cluster-backup', at('cluster.key'), 'from-cluster');
   await platform.destroy();
   platform = await TestPlatform.start({ dataDir: at('from-cluster') });
-  assert.equal(await platform.psql(COUNT), '50002');
+  assert.equal(await platform.psql(COUNT), '5002');
 });

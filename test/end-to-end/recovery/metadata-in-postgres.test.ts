@@ -1,10 +1,11 @@
 /** Tests the recovery of a machine whose external metadata database has survived. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { slow } from '../../extent.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 import { LostMachines } from './lost-machines.ts';
 
-test('the old and the recovered platform cannot use the metadata of each other', async () => {
+test('the old and the recovered platform cannot use the metadata of each other', slow(), async () => {
   await using postgres = new VanillaPostgres(17);
   await postgres.initdb([], 'postgres');
   await postgres.start();

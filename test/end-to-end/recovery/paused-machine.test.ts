@@ -5,14 +5,14 @@ import { unseal } from '../../../src/object-store/encryption/cipher.ts';
 import { listAll } from '../../../src/object-store/object-store.ts';
 import { openObjectStore } from '../../../src/object-store/open-object-store.ts';
 import { noMinio } from '../../clients/programs.ts';
-import { scaled } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { startMinio } from '../../object-store/s3-servers.ts';
 import { LostMachines } from './lost-machines.ts';
 import { loseAtRandom } from './random-loss.ts';
 
 test(
   'a machine that resumes after a recovery does no harm, and no object decodes without the key',
-  scaled(),
+  slow(),
   async (t) => {
     await using machines = new LostMachines(noMinio ? undefined : await startMinio());
     await machines.remove(await loseAtRandom(t, machines, 'paused'));

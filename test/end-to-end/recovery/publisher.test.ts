@@ -1,12 +1,13 @@
 /** Tests the recovery of a branch with logical slots, whose readers may be ahead of the recovered WAL. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { slow } from '../../extent.ts';
 import { LostMachines } from './lost-machines.ts';
 
 const SLOTS = 'SELECT array_agg(wal_status ORDER BY slot_name) FROM pg_replication_slots WHERE database IS NOT NULL';
 const createSlot = (name: string) => `SELECT pg_create_logical_replication_slot('${name}', 'pgoutput')`;
 
-test('a recovery invalidates the logical slots permanently, and later slots work', async () => {
+test('a recovery invalidates the logical slots permanently, and later slots work', slow(), async () => {
   await using machines = new LostMachines();
   let platform = await machines.startFirst();
   await platform.cli(['projects', 'update', 'first', '--enable-logical-replication']);

@@ -5,12 +5,13 @@ import { test } from 'node:test';
 import { openObjectStore } from '../../../src/object-store/open-object-store.ts';
 import { claimOwnership } from '../../../src/object-store/ownership.ts';
 import { noMinio } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { directoryForExports, VanillaPostgres } from '../../harness/vanilla.ts';
 import { LEDGER, LEDGER_INIT, TENANTS } from '../shards/ledger.ts';
 
-test('a replaced cluster accepts no writes, and exports its last commits', { skip: noMinio }, async (t) => {
+test('a replaced cluster accepts no writes, and exports its last commits', slow(noMinio), async (t) => {
   const cluster = await TestCluster.start({});
   t.after(() => cluster.destroy());
   const directory = directoryForExports();

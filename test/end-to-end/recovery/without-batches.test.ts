@@ -3,10 +3,11 @@ import assert from 'node:assert/strict';
 import { readdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
+import { slow } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { LostMachines } from './lost-machines.ts';
 
-test('idle shards keep all their commits', async () => {
+test('idle shards keep all their commits', slow(), async () => {
   await using machines = new LostMachines();
   let platform = await machines.startFirst();
   const query = async (sql: string) => platform.psql(sql, (await platform.cli(['connection-string'])).stdout.trim());
@@ -29,7 +30,7 @@ test('idle shards keep all their commits', async () => {
   assert.equal(await query('SELECT count(*) FROM t WHERE team_id = 6'), '1');
 });
 
-test('the owner can log in to a project whose first WAL is lost', async () => {
+test('the owner can log in to a project whose first WAL is lost', slow(), async () => {
   await using machines = new LostMachines();
   const platform = await machines.startFirst();
   await platform.psql('SELECT');

@@ -16,6 +16,7 @@ import { startWalPush } from '../../../src/compute/wal/wal-push.ts';
 import { limitWal } from '../../../src/compute/wal/wal-limit.ts';
 import { inspectDataDirectory } from '../../../src/pageserver/import/import-check.ts';
 import { readLsn, segmentStart } from '../../../src/postgres/lsn.ts';
+import { slow } from '../../extent.ts';
 import { Cluster } from '../../ingest/cluster.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { SafekeeperProcess } from '../../harness/safekeeper-process.ts';
@@ -114,13 +115,9 @@ test(
   },
 );
 
-test(
-  'a WAL record that is larger than the backpressure limit is written and committed',
-  { timeout: 120_000 },
-  async (context) => {
-    const platform = await TestPlatform.start({ args: QUORUM });
-    context.after(() => platform.destroy());
-    assert.notEqual(await platform.psql("SELECT pg_logical_emit_message(false, '', repeat('x', 270000000))"), '');
-    await platform.psql('CREATE TABLE later (n int)');
-  },
-);
+test('a WAL record that is larger than the backpressure limit is written and committed', slow(), async (context) => {
+  const platform = await TestPlatform.start({ args: QUORUM });
+  context.after(() => platform.destroy());
+  assert.notEqual(await platform.psql("SELECT pg_logical_emit_message(false, '', repeat('x', 270000000))"), '');
+  await platform.psql('CREATE TABLE later (n int)');
+});

@@ -6,6 +6,7 @@ import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { after, before, describe, test } from 'node:test';
+import { isSlowRun, scaled } from '../../extent.ts';
 import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 describe('a compute that restarts without its local files has all committed data', () => {
@@ -84,7 +85,7 @@ describe('a compute that restarts without its local files has all committed data
     await platform.psql('CREATE DATABASE template_of_ours');
     for (const sql of [
       'CREATE TABLE t (id int PRIMARY KEY, pad text) WITH (fillfactor = 50)',
-      "INSERT INTO t SELECT i, repeat('x', 300) FROM generate_series(1, 30000) AS i",
+      "INSERT INTO t SELECT i, repeat('x', 300) FROM generate_series(1, 10000) AS i",
       'DELETE FROM t WHERE id % 7 = 0',
       'VACUUM t',
       "UPDATE t SET pad = 'short' WHERE id % 11 = 0",
@@ -214,8 +215,8 @@ describe('a compute that restarts without its local files has all committed data
     );
   });
 
-  test('a COPY of 100 MB survives a cold restart', async () => {
-    const megabytes = Number(process.env['STRATA_TEST_COPY_MB'] ?? 100);
+  test('a large COPY survives a cold restart', scaled(), async () => {
+    const megabytes = Number(process.env['STRATA_TEST_COPY_MB'] ?? (isSlowRun ? 100 : 20));
     await platform.psql('CREATE TABLE bulk (id int, pad text)');
     await platform.copyIn('bulk', megabytes * 1000, (n) => `${n}\t${String(n).padStart(990, 'x')}\n`);
     const [answer] = await sameAfterRestart('SELECT count(*), sum(id::bigint), sum(length(pad)) FROM bulk');

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { existsSync, readdirSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, suite, test } from 'node:test';
+import { slow } from '../../extent.ts';
 import { NO_BORROWING, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const MB = 1024 ** 2;
@@ -23,7 +24,7 @@ interface Created {
   readonly connection_uris: readonly [{ readonly connection_uri: string }];
 }
 
-suite('production beside an endless writer', () => {
+suite('production beside an endless writer', slow(), () => {
   let platform: TestPlatform;
   let branches: string;
   let mainEndpointId: string;

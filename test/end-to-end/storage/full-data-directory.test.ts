@@ -41,13 +41,14 @@ function describeFullDisk(title: string, args: readonly string[]): void {
 
   /** Fills the disk, leaving `leftBytes` free. */
   const fill = (leftBytes = 0): void => {
-    const { bavail, bsize } = statfsSync(disk);
     mkdirSync(ballast, { recursive: true });
     const file = join(ballast, String(readdirSync(ballast).length));
-    // Retry with a smaller size, because the allocation fails if the platform has used more disk space since it was
-    // measured.
-    for (let length = bavail * bsize - leftBytes; length > 0; length -= 65_536)
-      if (spawnSync('fallocate', ['-l', String(length), file]).status === 0) break;
+    // The allocation fails if the platform uses more space meanwhile than the margin allows.
+    for (let marginBytes = 2 ** 20; ; marginBytes *= 2) {
+      const { bavail, bsize } = statfsSync(disk);
+      const length = bavail * bsize - Math.max(leftBytes, marginBytes);
+      if (length <= 0 || spawnSync('fallocate', ['-l', String(length), file]).status === 0) break;
+    }
     if (leftBytes === 0) untilFull(() => appendFileSync(join(ballast, '0'), Buffer.alloc(4096)));
   };
   const free = async (): Promise<void> => {
@@ -77,7 +78,11 @@ function describeFullDisk(title: string, args: readonly string[]): void {
     before(async () => {
       disk = mount();
       ballast = join(disk, 'ballast');
-      platform = await TestPlatform.start({ dataDir: join(disk, 'data'), args });
+      platform = await TestPlatform.start({
+        dataDir: join(disk, 'data'),
+        args,
+        env: { STRATA_TEST_RECLAIM_MS: '3000' },
+      });
       project = `/projects/${(await get<{ projects: [{ id: string }] }>('/projects')).projects[0].id}`;
       await platform.psql('CREATE TABLE t (i int); INSERT INTO t VALUES (1)');
       await platform.psql('CREATE DATABASE unused STRATEGY file_copy');

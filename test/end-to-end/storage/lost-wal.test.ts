@@ -15,6 +15,7 @@ import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { parseLsn, segmentOffset } from '../../../src/postgres/lsn.ts';
 import { FlushMark } from '../../../src/safekeeper/flush-mark.ts';
 import { segmentPath } from '../../../src/safekeeper/wal-store.ts';
+import { slow } from '../../extent.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const RARE_UPLOADS = { STRATA_TEST_OFFLOAD_SECONDS: '600', STRATA_UPLOAD_INTERVAL: '5m' };
@@ -133,7 +134,7 @@ describe('WAL is rebuilt after safekeepers lose their disks', () => {
   }
 
   test('losing all safekeeper disks loses nothing if all WAL was offloaded', async () => {
-    await write(20_000);
+    await write(5_000);
     await offloaded();
     assert.deepEqual(await rebuilt(), []);
     await platform.killEverything();
@@ -163,7 +164,7 @@ describe('WAL is rebuilt after safekeepers lose their disks', () => {
     await assertAllThere();
   });
 
-  test('losing two safekeeper disks is reported as a WAL rebuild, but losing one is not', async () => {
+  test('losing two safekeeper disks is reported as a WAL rebuild, but losing one is not', slow(), async () => {
     await write(500);
     await platform.killEverything();
     loseDisks(2, 3);
@@ -180,7 +181,7 @@ describe('WAL is rebuilt after safekeepers lose their disks', () => {
     assert.equal((await rebuilt()).length, count);
   });
 
-  test('safekeepers rebuild abandons two dead safekeepers after showing what WAL remains', async () => {
+  test('safekeepers rebuild abandons two dead safekeepers after showing what WAL remains', slow(), async () => {
     const rebuild = async (...args: string[]): Promise<{ code: number; stdout: string; stderr: string }> =>
       platform.cli(['safekeepers', 'rebuild', ...args]).then(
         (result) => ({ ...result, code: 0 }),

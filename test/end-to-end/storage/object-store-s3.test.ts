@@ -6,6 +6,7 @@ import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
+import { slow } from '../../extent.ts';
 import { FaultProxy } from '../../object-store/fault-proxy.ts';
 import { noMinio } from '../../clients/programs.ts';
 import { startMinio } from '../../object-store/s3-servers.ts';
@@ -13,7 +14,7 @@ import type { MinioServer } from '../../object-store/s3-servers.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { connectionString, isUploaded, type StoreStatus, SUM, survivesEmptyDisk } from './empty-disk.ts';
 
-describe("a platform on S3 survives an outage and the loss of the pageserver's disk", { skip: noMinio }, () => {
+describe("a platform on S3 survives an outage and the loss of the pageserver's disk", slow(noMinio), () => {
   let server: MinioServer;
   let proxy: FaultProxy;
   let platform: TestPlatform;

@@ -9,6 +9,7 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { isDeepStrictEqual } from 'node:util';
 import { parseIndexName } from '../../../src/pageserver/remote/object-names.ts';
+import { scaled, slow } from '../../extent.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { connectionString, isUploaded, SUM, survivesEmptyDisk } from './empty-disk.ts';
 
@@ -22,7 +23,7 @@ describe('a platform recovers its data from an object store in a directory', () 
     await platform.destroy();
   });
 
-  test('a pageserver with an empty disk serves every branch, also at old LSNs', { timeout: 240_000 }, async () => {
+  test('a pageserver with an empty disk serves every branch, also at old LSNs', scaled(), async () => {
     await survivesEmptyDisk(platform);
   });
 
@@ -39,7 +40,7 @@ describe('a platform recovers its data from an object store in a directory', () 
     assert.match(await platform.psql(SUM), /^\d+ -?\d+$/);
   });
 
-  test('--refill-object-store refills a lost object store from the local disk', { timeout: 240_000 }, async () => {
+  test('--refill-object-store refills a lost object store from the local disk', slow(), async () => {
     const dev2 = await connectionString(platform, 'dev2');
     const sums = [await platform.psql(SUM), await platform.psql(SUM, dev2)];
     await platform.stop();

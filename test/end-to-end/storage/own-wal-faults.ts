@@ -40,6 +40,8 @@ import { kill, NO_BORROWING, TestPlatform, waitUntil } from '../../harness/platf
 
 const SECTOR_BYTES = 512;
 const CATCH_UP_MS = 60_000;
+/** Saves CPU time, but is short enough that a fault meets commits in progress. */
+const WRITER_PAUSE_MS = 5;
 
 export const SUSPENDS = ['suspend', 'suspend, and wake without the cache'] as const;
 const FAULTS = [
@@ -71,6 +73,8 @@ interface Changed {
 export interface OwnWalFaultOptions extends Omit<FaultOptions, 'withNamespaces'> {
   /** The kinds of fault that the test can inject. Defaults to all kinds. */
   readonly choice?: readonly Fault[];
+  /** The faults of the first rounds. Those of later rounds are random. */
+  readonly first?: readonly Fault[];
 }
 
 /**
@@ -78,7 +82,7 @@ export interface OwnWalFaultOptions extends Omit<FaultOptions, 'withNamespaces'>
  * if an acknowledged commit is lost.
  */
 export async function runOwnWalFaults(options: OwnWalFaultOptions): Promise<FaultReport> {
-  const { rounds, seed, log, withPgbench = false, choice = FAULTS } = options;
+  const { rounds, seed, log, withPgbench = false, choice = FAULTS, first = [] } = options;
   const random = generator(seed);
   const platform = await TestPlatform.start({ args: ['--safekeepers', '1'], env: NO_BORROWING });
   const history = new History();
@@ -89,7 +93,7 @@ export async function runOwnWalFaults(options: OwnWalFaultOptions): Promise<Faul
     const pgVersion = Number.parseInt(await platform.psql('SHOW server_version'), 10) as PgVersion;
     const world = await World.of(platform, history, pgVersion, random);
     const pgbench = withPgbench ? await startPgbench(connect) : undefined;
-    const writers = startWriters(connect, history, random);
+    const writers = startWriters(connect, history, random, WRITER_PAUSE_MS);
     const faults: Record<string, number> = {};
     const check = async (when: string): Promise<void> => {
       const seen = history.snapshot();
@@ -101,7 +105,7 @@ export async function runOwnWalFaults(options: OwnWalFaultOptions): Promise<Faul
     };
     await check('at the start');
     for (let round = 1; round <= rounds; round++) {
-      const fault = choice[Math.floor(random() * choice.length)]!;
+      const fault = first[round - 1] ?? choice[Math.floor(random() * choice.length)]!;
       const when = `round ${round} (${fault})`;
       faults[fault] = (faults[fault] ?? 0) + 1;
       const before = history.acknowledged;

@@ -9,6 +9,7 @@ import { existsSync, readdirSync, renameSync, rmSync, watch } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { isSlowRun, scaled } from '../../extent.ts';
 import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { request } from '../follow/followed-platform.ts';
 
@@ -193,10 +194,10 @@ describe('a platform with one safekeeper loses no acknowledged commit', () => {
     await assertAllThere();
   });
 
-  test('computes/ can be deleted after a stop that interrupts the starts of computes', async () => {
+  test('computes/ can be deleted after a stop that interrupts the starts of computes', scaled(), async () => {
     // This library prolongs the last step of a start.
     const project = { settings: { preload_libraries: { enabled_libraries: ['pg_stat_statements'] } } };
-    for (const delayMs of [0, 0, 15, 30, 60, 90, 120, 180]) {
+    for (const delayMs of isSlowRun ? [0, 0, 15, 30, 60, 90, 120, 180] : [0, 60]) {
       const watcher = watch(join(platform.dataDir, 'own-wal'));
       const creating = request(platform, 'POST /projects', { body: { project } }).catch(() => {});
       await once(watcher, 'change').finally(() => watcher.close());

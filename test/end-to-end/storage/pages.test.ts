@@ -36,6 +36,7 @@ import {
 } from '../../../src/postgres/rmgr.ts';
 import type { PgVersion } from '../../../src/postgres/version.ts';
 import { templateTimelineId } from '../../../src/orchestration/storage/template.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { differenceOf, type Image, imagesOf, nameOf, PAGE_HEADER_BYTES, readRecords } from '../../redo/page-images.ts';
 
@@ -70,7 +71,7 @@ const RMGR_OF_METHOD: Readonly<Record<string, number>> = {
   brin: RM_BRIN,
 };
 
-describe("after a pgbench run, the pageserver's pages equal those of Postgres", () => {
+describe("after a pgbench run, the pageserver's pages equal those of Postgres", slow(), () => {
   let platform: TestPlatform;
   let admin: Client;
   let pageserver: PageserverClient;

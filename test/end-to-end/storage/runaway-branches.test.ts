@@ -8,6 +8,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { ComputeResources } from '../../../src/api/v2/monitoring.ts';
 import type { OperationList } from '../../../src/api/v2/operations.ts';
 import { isReachableBy, type UnixUser } from '../../../src/compute/process/installation.ts';
+import { slowIf } from '../../extent.ts';
 import { executable } from '../../harness/cli.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { noSubscriptions, Publisher } from '../../harness/scarcity/publisher.ts';
@@ -43,6 +44,8 @@ function describeRunaways(title: string, user: UnixUser | undefined): void {
   let project: string;
   let innocent: Branch;
   let filling: NodeJS.Timeout | undefined;
+  /** As root, the default suite leaves out further ways of filling the disk. As a user, the whole suite is slow. */
+  const further = slowIf(user === undefined);
 
   const get = async <T>(path: string): Promise<T> => (await platform.api('GET', path)).body as T;
   const freeMb = (): number => (statfsSync(disk).bavail * statfsSync(disk).bsize) / MB;
@@ -112,7 +115,7 @@ function describeRunaways(title: string, user: UnixUser | undefined): void {
       await work(branch).finally(() => (removeBallast(), remove(branch)));
     });
 
-  describe(`a platform that runs as ${title} keeps disk space for production`, { skip }, () => {
+  describe(`a platform that runs as ${title} keeps disk space for production`, slowIf(user !== undefined, skip), () => {
     before(async () => {
       disk = mount(DISK_MB);
       if (user !== undefined) chownSync(disk, user.uid, user.gid);
@@ -135,10 +138,11 @@ function describeRunaways(title: string, user: UnixUser | undefined): void {
         assert.equal((await platform.api('POST', `${project}/branches/${id}/recover`)).status, 200);
       }));
 
-    test('one endless transaction is stopped', () =>
+    test('one endless transaction is stopped', further, () =>
       runaway('transaction', ({ uri }) =>
         assert.rejects(platform.psql(forever(`INSERT INTO big ${ROWS}`), uri), STOPPED),
-      ));
+      ),
+    );
 
     test('a huge sort is stopped, and the branch writes again when its temporary files are gone', () =>
       runaway('sort', async ({ uri }) => {
@@ -169,7 +173,7 @@ function describeRunaways(title: string, user: UnixUser | undefined): void {
         await platform.psql('INSERT INTO t VALUES (1)', uri);
       }));
 
-    test('a flood of log messages is dropped', () =>
+    test('a flood of log messages is dropped', further, () =>
       runaway('log', async ({ endpointId, uri }) => {
         const client = await platform.connect(uri);
         const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
@@ -182,13 +186,15 @@ function describeRunaways(title: string, user: UnixUser | undefined): void {
         await waitUntil(isDropping, 'the messages are dropped');
         await platform.psql(`SELECT pg_cancel_backend(${rows[0]!.pid})`, uri);
         await cancelled;
-      }));
+      }),
+    );
 
-    test('a statement that writes nothing but WAL is terminated', () =>
+    test('a statement that writes nothing but WAL is terminated', further, () =>
       runaway('messages', async ({ uri }) => {
         const emit = "PERFORM pg_logical_emit_message(false, 'x', repeat('x', 1000000))";
         await assert.rejects(platform.psql(forever(emit), uri), { code: '57P01' });
-      }));
+      }),
+    );
 
     test('a subscription stops with its branch, and later catches up exactly', { skip: noSubscriptions }, async () => {
       const branch = await createBranch('subscriber');
@@ -223,36 +229,41 @@ function describeRunaways(title: string, user: UnixUser | undefined): void {
       await remove(branch);
     });
 
-    test('notifications that a listener never reads are terminated', () =>
+    test('notifications that a listener never reads are terminated', further, () =>
       runaway('notify', async ({ uri }) => {
         const listener = await platform.connect(uri);
         await listener.query('LISTEN c');
         await listener.query('BEGIN; SELECT 1');
         const notify = "PERFORM pg_notify('c', i || repeat('x', 7000)) FROM generate_series(1, 500) AS i; COMMIT";
         await assert.rejects(platform.psql(forever(notify), uri), { code: '57P01' }).finally(() => listener.end());
-      }));
+      }),
+    );
 
-    test("a sandbox's deleted branches are removed if they have filled the disk, and kept otherwise", async () => {
-      const { stdout } = await platform.cli(['api-keys', 'create', 'ci', '--sandbox', 'innocent']);
-      const key = /strata_\S+/.exec(stdout)![0];
-      const kept = await createBranch('kept', key);
-      await platform.psql('INSERT INTO t VALUES (1)', kept.uri);
-      await platform.api('DELETE', `${project}/branches/${kept.id}`);
-      const filled: Branch[] = [];
-      await besideOthers(async () => {
-        while (!platformLog().includes('permanently removing a deleted branch')) {
-          assert(filled.length < 30, 'the disk has run short');
-          const branch = await createBranch(`loop-${filled.length}`, key);
-          filled.push(branch);
-          const fill = forever(`INSERT INTO big ${ROWS}; COMMIT; EXIT WHEN pg_table_size('big') > ${60 * MB}`);
-          await platform.psql(fill, branch.uri).catch((error: { code: string }) => assert.equal(error.code, '53100'));
-          await platform.api('DELETE', `${project}/branches/${branch.id}`);
-        }
-      });
-      assert.equal((await platform.api('POST', `${project}/branches/${kept.id}/recover`)).status, 200);
-      for (const { id } of filled) await platform.api('DELETE', `${project}/branches/${id}?hard_delete=true`);
-      await remove(kept);
-    });
+    test(
+      "a sandbox's deleted branches are removed if they have filled the disk, and kept otherwise",
+      further,
+      async () => {
+        const { stdout } = await platform.cli(['api-keys', 'create', 'ci', '--sandbox', 'innocent']);
+        const key = /strata_\S+/.exec(stdout)![0];
+        const kept = await createBranch('kept', key);
+        await platform.psql('INSERT INTO t VALUES (1)', kept.uri);
+        await platform.api('DELETE', `${project}/branches/${kept.id}`);
+        const filled: Branch[] = [];
+        await besideOthers(async () => {
+          while (!platformLog().includes('permanently removing a deleted branch')) {
+            assert(filled.length < 30, 'the disk has run short');
+            const branch = await createBranch(`loop-${filled.length}`, key);
+            filled.push(branch);
+            const fill = forever(`INSERT INTO big ${ROWS}; COMMIT; EXIT WHEN pg_table_size('big') > ${60 * MB}`);
+            await platform.psql(fill, branch.uri).catch((error: { code: string }) => assert.equal(error.code, '53100'));
+            await platform.api('DELETE', `${project}/branches/${branch.id}`);
+          }
+        });
+        assert.equal((await platform.api('POST', `${project}/branches/${kept.id}/recover`)).status, 200);
+        for (const { id } of filled) await platform.api('DELETE', `${project}/branches/${id}?hard_delete=true`);
+        await remove(kept);
+      },
+    );
 
     test('the last space is for production only, including a branch that is protected while it runs', async () => {
       const insert = 'INSERT INTO t VALUES (1)';
@@ -280,7 +291,7 @@ function describeRunaways(title: string, user: UnixUser | undefined): void {
       await remove(unstarted);
     });
 
-    test('WAL behind an unread replication slot is stopped, and the slot can be dropped', async () => {
+    test('WAL behind an unread replication slot is stopped, and the slot can be dropped', further, async () => {
       await platform.api('PATCH', project, { project: { settings: { enable_logical_replication: true } } });
       for (const uri of [platform.connectionString, innocent.uri]) {
         const level = () => platform.psql('SHOW wal_level', uri).catch(() => 'restarting');

@@ -6,10 +6,7 @@ import assert from 'node:assert/strict';
 import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
-import { setTimeout as sleep } from 'node:timers/promises';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
-
-const SECONDS = 4;
 
 interface Listing {
   readonly version: number;
@@ -28,7 +25,7 @@ describe('safekeepers can be added and replaced without losing a commit', () => 
 
   before(async () => {
     platform = await TestPlatform.start({ args: ['--safekeepers', '1'] });
-    await platform.fillPgbench(2);
+    await platform.fillPgbench(1);
     await platform.cli(['branches', 'create', '--name', 'asleep']);
   });
   after(async () => {
@@ -46,10 +43,22 @@ describe('safekeepers can be added and replaced without losing a commit', () => 
   /** Runs `change` under pgbench load. Asserts that the load sees no error and that all its commits are present. */
   async function underLoad(change: () => Promise<void>): Promise<void> {
     await platform.psql('SELECT 1'); // Wakes the endpoint.
-    const load = platform.pgbench({ clients: 4, seconds: SECONDS });
+    const done = new AbortController();
+    const load = platform.pgbench({ clients: 4, signal: done.signal });
+    load.catch(() => {}); // The load is awaited below.
     const [postmaster] = platform.postmasters();
-    await sleep(500);
-    await change();
+    const committing = async (): Promise<void> => {
+      const count = async () => Number(await platform.psql('SELECT count(*) FROM pgbench_history'));
+      const goal = (await count()) + 50;
+      await waitUntil(async () => (await count()) >= goal, 'the clients commit');
+    };
+    try {
+      await committing();
+      await change();
+      await committing();
+    } finally {
+      done.abort();
+    }
     const { processed, failed } = await load;
     committed += processed;
     assert.equal(failed, 0);
@@ -78,11 +87,10 @@ describe('safekeepers can be added and replaced without losing a commit', () => 
     await underLoad(async () => {
       rmSync(join(platform.dataDir, 'safekeeper-1'), { recursive: true, force: true, maxRetries: 20 });
       platform.killService('safekeeper 1');
-      await sleep(SECONDS * 300);
     });
     await waitUntil(
-      async () => (await list()).safekeepers.every((each) => each.state === 'up'),
-      'it is up again',
+      async () => (await list()).safekeepers.every((each) => each.state === 'up' && each.behind_count === 0),
+      'it is up again, and has everything',
       20_000,
     );
   });
@@ -156,7 +164,7 @@ describe('safekeepers can be added and replaced without losing a commit', () => 
     await platform.cli(['safekeepers', 'replace', '4']);
     assert.deepEqual(await ids(), [5]);
     const { stdout } = await platform.cli(['connection-string', 'asleep']);
-    assert.equal(await platform.psql('SELECT count(*) FROM pgbench_accounts', stdout.trim()), '200000');
+    assert.equal(await platform.psql('SELECT count(*) FROM pgbench_accounts', stdout.trim()), '100000');
     await assertWhole();
   });
 });

@@ -42,7 +42,7 @@ interface Report {
 
 /** Starts the platform, which runs until the tests of the calling file have ended. */
 export async function startScrubbedPlatform() {
-  const platform = await TestPlatform.start({ args: QUORUM });
+  const platform = await TestPlatform.start({ args: QUORUM, env: { STRATA_TEST_OFFLOAD_SECONDS: '1' } });
   const file = JSON.parse(readFileSync(join(platform.dataDir, 'platform.json'), 'utf8')) as PlatformFile;
   const token = await signToken(platform.platformSecret, { scope: 'control' });
   const pageserver = new PageserverClient({ ...file.pageserver, token });

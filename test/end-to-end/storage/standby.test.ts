@@ -18,6 +18,7 @@ import { startWalPush } from '../../../src/compute/wal/wal-push.ts';
 import { inspectDataDirectory } from '../../../src/pageserver/import/import-check.ts';
 import { formatLsn, parseLsn } from '../../../src/postgres/lsn.ts';
 import { fillTables, runLoad } from '../../clients/pgbench.ts';
+import { slow } from '../../extent.ts';
 import { Cluster } from '../../ingest/cluster.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { SafekeeperProcess } from '../../harness/safekeeper-process.ts';
@@ -31,7 +32,7 @@ const STANDBY_SETTINGS = 'hot_standby = on\nwal_receiver_status_interval = 1\nwa
 for (const binDir of BIN_DIRS) {
   test(
     `a hot standby that streams from safekeepers equals the primary (${binDir ?? 'npm'})`,
-    { timeout: 180_000 },
+    { ...slow(), timeout: 180_000 },
     async (context) => {
       const root = mkdtempSync(join(tmpdir(), 'strata-standby-'));
       const safekeepers = [1, 2, 3].map(

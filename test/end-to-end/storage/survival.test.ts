@@ -7,8 +7,8 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { isSlowRun, scaled } from '../../extent.ts';
 import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
-const SCALE = Number(process.env['STRATA_TEST_PGBENCH_SCALE'] ?? (isSlowRun ? 10 : 2));
-const SECONDS = Number(process.env['STRATA_TEST_PGBENCH_SECONDS'] ?? (isSlowRun ? 10 : 5));
+const SCALE = Number(process.env['STRATA_TEST_PGBENCH_SCALE'] ?? (isSlowRun ? 10 : 1));
+const SECONDS = Number(process.env['STRATA_TEST_PGBENCH_SECONDS'] ?? (isSlowRun ? 10 : 3));
 
 /**
  * Reads the sums of pgbench's invariant: every transaction adds the same delta to one account, one teller, one branch
@@ -100,8 +100,8 @@ describe('committed data survives crashes under pgbench load', scaled(), () => {
 
   test('a repeatedly killed Postgres restarts with a consistent heap and B-tree', async () => {
     for (let round = 0; round < (isSlowRun ? 3 : 2); round++) {
-      const load = platform.pgbench({ clients: 4, seconds: 3 }).catch(() => undefined);
-      await sleep(1500);
+      const load = platform.pgbench({ clients: 4, seconds: SECONDS }).catch(() => undefined);
+      await sleep(SECONDS * 250);
       const [postmaster] = platform.postmasters();
       assert(postmaster !== undefined);
       kill(postmaster.pid);

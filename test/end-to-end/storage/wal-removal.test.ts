@@ -9,6 +9,7 @@ import type { PlatformFile } from '../../../src/api/control.ts';
 import { signToken } from '../../../src/base/trust/identity.test-data.ts';
 import { openObjectStore } from '../../../src/object-store/open-object-store.ts';
 import { OffloadedWal } from '../../../src/safekeeper/offloaded-wal.ts';
+import { scaled, slow } from '../../extent.ts';
 import { NO_BORROWING, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const ROWS = 24_000;
@@ -58,7 +59,7 @@ describe('readers of WAL keep working after safekeepers remove it from their dis
     return readdirSync(directory).filter((name) => /^[0-9A-F]{24}$/.test(name)).length;
   }
 
-  test('safekeepers remove WAL from their disks once its pages are in the object store', async () => {
+  test('safekeepers remove WAL from their disks once its pages are in the object store', scaled(), async () => {
     await withServices(async (_, pageserver) => {
       await waitUntil(async () => {
         const { lastRecordLsn, commitLsn } = await pageserver.timelineStatus(timelineId);
@@ -82,7 +83,7 @@ describe('readers of WAL keep working after safekeepers remove it from their dis
     assert.equal(await platform.psql('SELECT count(*) FROM long', half), String(ROWS / 2));
   });
 
-  test('a safekeeper that lost its disk is refilled without the old WAL that its peers removed', async () => {
+  test('a safekeeper that lost its disk is refilled without the old WAL that its peers removed', slow(), async () => {
     await platform.stop();
     rmSync(join(platform.dataDir, 'safekeeper-2'), { recursive: true });
     await platform.start();
@@ -103,7 +104,7 @@ describe('readers of WAL keep working after safekeepers remove it from their dis
     assert.equal(await platform.psql('SELECT count(*) FROM long'), String(ROWS));
   });
 
-  test('a safekeeper can be replaced after old WAL was removed from the object store too', async () => {
+  test('a safekeeper can be replaced after old WAL was removed from the object store too', slow(), async () => {
     await waitUntil(async () => {
       const { safekeepers } = await platform.cliJson<{ safekeepers: { state: string }[] }>(['safekeepers']);
       return safekeepers.every(({ state }) => state === 'up');

@@ -7,6 +7,7 @@ import { chmodSync, cpSync, mkdtempSync, readFileSync, rmSync, writeFileSync } f
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
+import { slow } from '../../../../test/extent.ts';
 import { buildNativeLibrary } from '../../../base/native-library.ts';
 import { buildShim, SHIM_SOURCES } from '../build.ts';
 import {
@@ -43,20 +44,24 @@ async function assertRejected(file: string, correct: string | RegExp, wrong: str
   });
 }
 
-test('the shim stops a Postgres of an unknown major, and the error names its version', () =>
-  assertRejected('macros.h', /LAST_MAJOR \d+/, 'LAST_MAJOR 14', `its version is ${cluster.installation.pgVersion}.*`));
+test('the shim stops a Postgres of an unknown major, and the error names its version', slow(), () =>
+  assertRejected('macros.h', /LAST_MAJOR \d+/, 'LAST_MAJOR 14', `its version is ${cluster.installation.pgVersion}.*`),
+);
 
-test('the shim stops a Postgres that lacks a symbol that its major should have', () =>
-  assertRejected('symbols.h', /$/, 'SINCE(15, VARIABLE(int, Invented))', 'it does not export Invented'));
+test('the shim stops a Postgres that lacks a symbol that its major should have', slow(), () =>
+  assertRejected('symbols.h', /$/, 'SINCE(15, VARIABLE(int, Invented))', 'it does not export Invented'),
+);
 
 test('the shim stops a Postgres whose PlannedStmt layout is not the expected one', () =>
   assertRejected('layouts.h', /(?<=utilityStmt, )BY_MAJOR\(.*?\)/, '104', 'its PlannedStmt has an unknown layout'));
 
-test("the shim's startup check reports a wrong layout, not a crash, on an invalid pointer", () =>
-  assertRejected('layouts.h', 'FIELD(const char *, name)\n', '', 'its PublicationObjSpec has an unknown layout'));
+test("the shim's startup check reports a wrong layout, not a crash, on an invalid pointer", slow(), () =>
+  assertRejected('layouts.h', 'FIELD(const char *, name)\n', '', 'its PublicationObjSpec has an unknown layout'),
+);
 
-test("the shim's search for a built-in function stops at the end of Postgres' function table", () =>
-  assertRejected('layouts.h', /(?<=F_PG_PREPARED_STATEMENT, )\d+/, '0', 'its fmgr_builtins has an unknown layout'));
+test("the shim's search for a built-in function stops at the end of Postgres' function table", slow(), () =>
+  assertRejected('layouts.h', /(?<=F_PG_PREPARED_STATEMENT, )\d+/, '0', 'its fmgr_builtins has an unknown layout'),
+);
 
 test('Postgres passes the startup checks of the unmodified shim', async (t) => {
   const postgres = await startCluster(cluster, { LD_PRELOAD: await buildShim(join(root, 'real')) });

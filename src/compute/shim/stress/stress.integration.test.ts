@@ -17,6 +17,7 @@ import { basename, join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
+import { slow } from '../../../../test/extent.ts';
 import type { PageRange } from '../../../api/pages.ts';
 import type { Forks } from '../../../postgres/relation.ts';
 import { BLOCK_SIZE } from '../../../postgres/page-size.ts';
@@ -334,7 +335,7 @@ test(`pages stay correct when the pageserver is killed and restarted (seed ${see
   t.diagnostic(await stress({ name: 'restarts', blocks: 20_000, rounds: 4, fault: () => 'none', restartEveryMs: 60 }));
 });
 
-test(`AddressSanitizer and UBSan find no error in the shim under stress (seed ${seed})`, async (t) => {
+test(`AddressSanitizer and UBSan find no error in the shim under stress (seed ${seed})`, slow(), async (t) => {
   const runtime = (await promisify(execFile)('cc', ['-print-file-name=libasan.so'])).stdout.trim();
   if (!existsSync(runtime)) return t.skip('there is no libasan');
   const flags = [...SHIM_SOURCES.flags!, '-O1', '-g', '-fsanitize=address,undefined', '-fno-sanitize-recover=all'];

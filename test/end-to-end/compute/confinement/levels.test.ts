@@ -22,6 +22,7 @@ import { after, before, describe, test } from 'node:test';
 import { buildNativeLibrary } from '../../../../src/base/native-library.ts';
 import { LAUNCHER_SOURCES } from '../../../../src/compute/confinement/build.ts';
 import { isReachableBy, unprivilegedUser } from '../../../../src/compute/process/installation.ts';
+import { slow } from '../../../extent.ts';
 import { baseDirectoriesIn } from '../base-directories.ts';
 import { executable } from '../../../harness/cli.ts';
 import { TestPlatform } from '../../../harness/platform.ts';
@@ -192,7 +193,7 @@ describe('native code in a compute', { skip }, () => {
     assert.equal(await platform.psql("SELECT ts_lexize('linked', 'feline')", uris.open), '{cat}');
   });
 
-  test('reaches everything if confinement is off', async () => {
+  test('reaches everything if confinement is off', slow(), async () => {
     await restart({}, '--confinement', 'none');
     assert.deepEqual(await reachable(), ['everything']);
   });
@@ -204,13 +205,13 @@ describe('native code in a compute', { skip }, () => {
     assert.deepEqual(found, ['chmod', 'chmod of the build']);
   });
 
-  test('is confined by namespaces on a kernel without Landlock', async () => {
+  test('is confined by namespaces on a kernel without Landlock', slow(), async () => {
     await restart({ NO_LANDLOCK: '1' }, '--confinement', 'namespaces');
     assert.equal(await level(), 'namespaces');
     assert.deepEqual(await reachable(), ['process list', 'signal', 'TCP without outbound connections']);
   });
 
-  test('a host without either feature starts, unless the operator requires a level', async () => {
+  test('a host without either feature starts, unless the operator requires a level', slow(), async () => {
     const host = { NO_NAMESPACES: '1', NO_LANDLOCK: '1' };
     await assert.rejects(
       restart(host, '--confinement', 'landlock'),

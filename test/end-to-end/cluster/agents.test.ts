@@ -1,9 +1,0 @@
-/** Repeats an agent's task through MCP in a cluster (platform/deployment.ts). */
-import { test } from 'node:test';
-import { noMinio } from '../../clients/programs.ts';
-import { hasNamespaces } from '../../harness/cluster-hosts.ts';
-
-const skip = noMinio || (hasNamespaces && 'the client reaches the cluster only on loopback addresses');
-process.env['STRATA_TEST_ON_CLUSTER'] = '1';
-if (skip) test('an agent does its task in a cluster', { skip });
-else await import('../agents/task.test.ts');
