@@ -23,6 +23,8 @@ export interface ScriptChanges {
   readonly tables: readonly TableDifference[];
   /** A diff cannot tell a backfill from a default, but the commits can. */
   readonly writes: RowWriters | undefined;
+  /** True if the script was replaced after a part had run. Every write near a schema change then counts as a step. */
+  readonly isEdited?: boolean;
 }
 
 export function matchRows(source: SourceChanges, script: ScriptChanges): UnmatchedRows {
@@ -43,7 +45,8 @@ export function matchRows(source: SourceChanges, script: ScriptChanges): Unmatch
     if (tool !== undefined && !recordsMigrations(tool)) continue;
     const writers = writersIn(source.writers, table.schema_name, table.name);
     const wrote = script.writes?.get(name);
-    if (writers.isMigrated && same === undefined && wrote === undefined) {
+    const isMigrated = script.isEdited ? !isOnlyApplication(writers) : writers.isMigrated;
+    if (isMigrated && same === undefined && wrote === undefined) {
       found.missing.push(`the source's migration has changed rows of ${name}, but the script changes none`);
       continue;
     }

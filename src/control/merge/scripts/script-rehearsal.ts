@@ -128,6 +128,7 @@ async function judge(
     matchRows(source, {
       tables: rows.databases.find(({ name }) => name === source.database)?.tables ?? [],
       writes: source.database === job.database ? writes : undefined,
+      isEdited,
     }),
   );
   const all = (field: keyof UnmatchedRows): string[] => matches.flatMap((each) => each[field]);
