@@ -4,6 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
+import { CACHE_TTL_MS } from '../../api/gateway/logins.ts';
 import type { ShardRoute, ShardState } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import { BUCKET_COUNT } from '../../sharding/buckets.ts';
@@ -44,6 +45,9 @@ export class ShardedDatabase {
   lastUsedMs = Date.now();
   #home: ComputeHandle | undefined;
   #loading: Promise<void> | undefined;
+  #loadedUntilMs = 0;
+  /** The layout version at the last `refresh`. */
+  #version: number | undefined;
   #poll: Promise<void> | undefined;
   #settledAtMs = 0;
   /** Each shard's schema, by endpoint ID. */
@@ -59,12 +63,20 @@ export class ShardedDatabase {
     return this.#settledAtMs === 0;
   }
 
+  /**
+   * Prepares the cache for a new client. The layout version must be as recent as the client's login, because `shards
+   * remove` and `shards init` can have replaced the whole schema. The first statement would then fail.
+   */
   load(wakeHome: WakeHome): Promise<void> {
     this.lastUsedMs = Date.now();
-    return (this.#loading ??= this.refresh(wakeHome).catch((error: unknown) => {
-      this.#loading = undefined;
-      throw error;
-    }));
+    if (this.#loading === undefined || this.lastUsedMs >= this.#loadedUntilMs) {
+      this.#loadedUntilMs = this.lastUsedMs + CACHE_TTL_MS;
+      this.#loading = this.#refreshIfOutdated(wakeHome).catch((error: unknown) => {
+        this.#loading = undefined;
+        throw error;
+      });
+    }
+    return this.#loading;
   }
 
   /** Reads the layout and the schema from the home shard. */
@@ -72,6 +84,7 @@ export class ShardedDatabase {
     const state = await this.#askHome(wakeHome, this.layout.length === 0 ? 0 : this.schema.id);
     if (state.schema !== undefined) this.#adopt(parseStored(state.schema));
     this.#noteLayout(state);
+    this.#version = state.spec.version;
   }
 
   /** Resolves when the layout has changed, or after a short timeout. */
@@ -114,6 +127,12 @@ export class ShardedDatabase {
 
   #adopt(stored: StoredSchema): void {
     this.schema = this.#routingSchemaOf(stored);
+  }
+
+  /** Asking for only the layout runs no SQL, so it never waits for the shard's other work. */
+  async #refreshIfOutdated(wakeHome: WakeHome): Promise<void> {
+    if (this.#version !== undefined && (await this.#askHome(wakeHome, null)).spec.version === this.#version) return;
+    await this.refresh(wakeHome);
   }
 
   async #pollLayout(wakeHome: WakeHome): Promise<void> {

@@ -39,6 +39,11 @@ for (const [type, { keys, spellings, binary, inFunction }] of Object.entries(TYP
       CREATE FUNCTION f(${columnType}) RETURNS bigint STABLE LANGUAGE sql AS 'SELECT count(*) FROM u WHERE k = $1'`;
     await twins.shard(sql, '--key k --function f');
     await twins.resize(2);
+    // The shim checks the keys in a function, and must agree with the router on their buckets. For the second type,
+    // this is also the first statement since `shards remove` and `shards init`, which have outdated the router's cache.
+    const call = (key: string) => twins.platform.psql(`SELECT f(${key}) FROM u WHERE k = '${own}'`, twins.url);
+    assert.equal(await call('k'), '1');
+    await assert.rejects(call(`'${other}'`), /ST-S002/);
     await twins.withTwin(async (twin) => {
       await twin.run([
         parse('add', 'INSERT INTO t VALUES ($1, 1)'),
@@ -56,10 +61,6 @@ for (const [type, { keys, spellings, binary, inFunction }] of Object.entries(TYP
       await twin.query('UPDATE t SET n = n + 1; INSERT INTO t SELECT k, 9 FROM t ORDER BY k, n LIMIT 20 RETURNING k');
       for (const key of keys) await twin.query(`SELECT * FROM t WHERE k = ${literal(key)} ORDER BY n`);
     });
-    // The shim checks the keys in a function, and must agree with the router on their buckets.
-    const call = (key: string) => twins.platform.psql(`SELECT f(${key}) FROM u WHERE k = '${own}'`, twins.url);
-    assert.equal(await call('k'), '1');
-    await assert.rejects(call(`'${other}'`), /ST-S002/);
     await twins.resize(1);
     await twins.platform.cli(['shards', 'remove']);
   });
