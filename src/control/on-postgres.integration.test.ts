@@ -11,8 +11,10 @@ import { test } from 'node:test';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';
 import { isSlowRun, scaled } from '../../test/extent.ts';
 
-const ALWAYS = ['audit-log', 'bad-input', 'consumption', 'earlier-merges', 'pinned-merge-bases', 'restores', 'routes'];
+/** It uses both the mirror and a table that is read from Postgres. Each test costs a second, to create its schema. */
+const ALWAYS = ['consumption'];
 const OTHERS = [
+  ...['audit-log', 'bad-input', 'earlier-merges', 'pinned-merge-bases', 'restores', 'routes'],
   ...['api-keys', 'deleted-projects', 'parts', 'request-routes', 'restriction', 'rights', 'users'],
   ...['branch-expiry', 'catalog-locks', 'control', 'deleted-branches', 'endpoint-addresses', 'imports'],
   ...['schema-branches', 'settings', 'snapshots', 'temporary-endpoints'],

@@ -7,7 +7,7 @@ import type { AddressInfo } from 'node:net';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { promisify } from 'node:util';
-import { isSlowRun, scaled } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { isAlive, waitUntil } from '../../harness/platform.ts';
 import { cli, send } from '../platform/deployment.ts';
 import { Agent, createKey, startTeam, type Team } from './agent.ts';
@@ -19,7 +19,10 @@ const CONFORMANCE = join(import.meta.dirname, '../../node_modules/@modelcontextp
  */
 const SCENARIOS = [
   'dns-rebinding-protection',
-  ...(isSlowRun ? ['server-initialize', 'ping', 'tools-list', 'server-sse-multiple-streams'] : []),
+  'server-initialize',
+  'ping',
+  'tools-list',
+  'server-sse-multiple-streams',
 ];
 const SLEEP = { branchId: 'work', sql: 'SELECT pg_sleep(600)', timeoutSeconds: 600 };
 
@@ -43,7 +46,7 @@ function post(headers: Record<string, string>, body = '{"jsonrpc":"2.0","id":1,"
   return fetch(`${team.deployment.origin}/mcp`, { method: 'POST', headers: { ...common, ...headers }, body });
 }
 
-test('the scenarios of the official MCP conformance suite pass', scaled(), async () => {
+test('the scenarios of the official MCP conformance suite pass', slow(), async () => {
   // The conformance suite cannot send an API key, so a relay adds one.
   await using relay = createServer((incoming, response) => {
     const headers = { ...incoming.headers, authorization: `Bearer ${team.key}` };

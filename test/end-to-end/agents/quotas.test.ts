@@ -6,6 +6,7 @@ import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Quota } from '../../../src/api/v2/team/quotas.ts';
 import { noChromium } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { noSubscriptions, Publisher } from '../../harness/scarcity/publisher.ts';
 import { launchBrowser, openPage } from '../platform/console-browser.ts';
@@ -125,42 +126,46 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
     assert.equal(recovery.status, 404, 'the deleted backup was purged');
   });
 
-  test('at the storage quota, statements that evade the check of writes stop after an allowance of WAL', async () => {
-    const { id, call, branch } = await sandbox('allowance');
-    const full = { code: '53100', message: /has reached its storage quota/ };
-    const { path, uri } = await branch();
-    const run = (sql: string) => platform.psql(sql, uri);
-    const walBytes = async () => Number(await run("SELECT pg_current_wal_insert_lsn() - '0/0'"));
-    await run(`CREATE SEQUENCE s; SELECT lo_from_bytea(1000, 'x'); INSERT INTO big ${ROWS}`);
-    const repeat = (sql: string, end: string) =>
-      `DO $$ BEGIN FOR i IN 1..70 LOOP ${sql}; PERFORM (${logging(1)}); ${end}; END LOOP; END $$`;
-    const overwrite = "DROP TABLE IF EXISTS nothing; SELECT lo_put(1000, 0, 'y')";
-    const endless = [
-      repeat('TRUNCATE t', 'COMMIT'),
-      repeat(overwrite.replace('SELECT', 'PERFORM'), 'ROLLBACK'),
-      logging(70),
-    ];
-    for (const sql of endless) {
-      await limitStorage(id, 0);
-      await run('INSERT INTO t VALUES (2)');
-      await limitStorage(id, 1);
-      await waitUntil(() => run('DELETE FROM t').then(() => false, Boolean), 'the quota applies');
-      const start = await walBytes();
-      await assert.rejects(run(sql), full, sql);
-      const writtenMb = ((await walBytes()) - start) / MB;
-      assert(writtenMb > 31 && writtenMb < 40, `${sql} wrote ${writtenMb} MB`);
-    }
-    const spent = ['TRUNCATE t', 'BEGIN READ WRITE; DROP TABLE t; ROLLBACK', "SELECT nextval('s')", 'ANALYZE t'];
-    for (const sql of [...spent, overwrite, "SELECT pg_logical_emit_message(false, 'a', 'b')"]) {
-      await assert.rejects(run(sql), full, sql);
-    }
-    await assert.rejects(run('DROP TABLE t'), { hint: /restart its endpoint/ });
-    assert.equal(await run('BEGIN; SELECT count(*) FROM big; COMMIT'), '1000');
-    const { parent_id: parentId } = (await call('GET', path))['branch'];
-    await call('POST', `${path}/restore`, { source_branch_id: parentId });
-    await run('DROP TABLE big');
-    await call('DELETE', path);
-  });
+  test(
+    'at the storage quota, statements that evade the check of writes stop after an allowance of WAL',
+    slow(),
+    async () => {
+      const { id, call, branch } = await sandbox('allowance');
+      const full = { code: '53100', message: /has reached its storage quota/ };
+      const { path, uri } = await branch();
+      const run = (sql: string) => platform.psql(sql, uri);
+      const walBytes = async () => Number(await run("SELECT pg_current_wal_insert_lsn() - '0/0'"));
+      await run(`CREATE SEQUENCE s; SELECT lo_from_bytea(1000, 'x'); INSERT INTO big ${ROWS}`);
+      const repeat = (sql: string, end: string) =>
+        `DO $$ BEGIN FOR i IN 1..70 LOOP ${sql}; PERFORM (${logging(1)}); ${end}; END LOOP; END $$`;
+      const overwrite = "DROP TABLE IF EXISTS nothing; SELECT lo_put(1000, 0, 'y')";
+      const endless = [
+        repeat('TRUNCATE t', 'COMMIT'),
+        repeat(overwrite.replace('SELECT', 'PERFORM'), 'ROLLBACK'),
+        logging(70),
+      ];
+      for (const sql of endless) {
+        await limitStorage(id, 0);
+        await run('INSERT INTO t VALUES (2)');
+        await limitStorage(id, 1);
+        await waitUntil(() => run('DELETE FROM t').then(() => false, Boolean), 'the quota applies');
+        const start = await walBytes();
+        await assert.rejects(run(sql), full, sql);
+        const writtenMb = ((await walBytes()) - start) / MB;
+        assert(writtenMb > 31 && writtenMb < 40, `${sql} wrote ${writtenMb} MB`);
+      }
+      const spent = ['TRUNCATE t', 'BEGIN READ WRITE; DROP TABLE t; ROLLBACK', "SELECT nextval('s')", 'ANALYZE t'];
+      for (const sql of [...spent, overwrite, "SELECT pg_logical_emit_message(false, 'a', 'b')"]) {
+        await assert.rejects(run(sql), full, sql);
+      }
+      await assert.rejects(run('DROP TABLE t'), { hint: /restart its endpoint/ });
+      assert.equal(await run('BEGIN; SELECT count(*) FROM big; COMMIT'), '1000');
+      const { parent_id: parentId } = (await call('GET', path))['branch'];
+      await call('POST', `${path}/restore`, { source_branch_id: parentId });
+      await run('DROP TABLE big');
+      await call('DELETE', path);
+    },
+  );
 
   test('a write that is running when the quota is reached does not spend the allowance', async () => {
     const { id, branch } = await sandbox('running');
@@ -176,7 +181,7 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
     await platform.psql('DROP TABLE big', uri);
   });
 
-  test('only production copies a database without WAL, which the limits could not count', async () => {
+  test('only production copies a database without WAL, which the limits could not count', slow(), async () => {
     const request = { endpoints: [{ type: 'read_write' }] };
     const made = JSON.parse((await send(platform, platform.apiKey, 'POST', `${project}/branches`, request)).text);
     const [path, uri] = [`${project}/branches/${made['branch'].id}`, made['connection_uris'][0].connection_uri];
@@ -241,7 +246,7 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
     await platform.psql('INSERT INTO t VALUES (2)', uri);
   });
 
-  test('a DROP makes room in the logical size quota', async () => {
+  test('a DROP makes room in the logical size quota', slow(), async () => {
     const { id, branch, used } = await sandbox('logical', '--max-logical-size', '1GB');
     const { uri } = await branch();
     const limitMb = Math.ceil((await used()).logical_size_bytes / MB) + 5;
@@ -297,7 +302,7 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
     }
   });
 
-  test('the console shows the quotas', { skip: noChromium }, async () => {
+  test('the console shows the quotas', slow(noChromium), async () => {
     await sandbox('shown', '--max-computes', '7');
     const browser = await launchBrowser();
     try {

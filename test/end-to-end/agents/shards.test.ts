@@ -2,10 +2,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { RowDifference } from '../../../src/api/v2/diffs.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { Agent } from './agent.ts';
 
-test('an MCP client reads a sharded branch, and writes to its own child of it', async (context) => {
+test('an MCP client reads a sharded branch, and writes to its own child of it', slow(), async (context) => {
   const platform = await TestPlatform.start();
   context.after(() => platform.destroy());
   await platform.psql(`CREATE TABLE orders (tenant_id bigint PRIMARY KEY, total int);

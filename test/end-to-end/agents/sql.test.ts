@@ -6,6 +6,7 @@ import type { RowDifference } from '../../../src/api/v2/diffs.ts';
 import type { Rehearsal } from '../../../src/library/rehearsal.ts';
 import { DATA_BYTES_MAX, sizeOf } from '../../../src/mcp/replies.ts';
 import type { StatementResult } from '../../../src/mcp/sql-output.ts';
+import { slow } from '../../extent.ts';
 import { waitUntil, withoutVerification } from '../../harness/platform.ts';
 import { cli } from '../platform/deployment.ts';
 import { Agent, createKey, SECRET, startTeam, type Team } from './agent.ts';
@@ -98,12 +99,6 @@ test("MCP tools write only to the caller's own branches, even with a more privil
     );
   assert.match(JSON.stringify(await admin.call('get_database_tables')), /public\.secrets/);
   assert.equal((await admin.try('run_sql', { branchId, sql: 'DROP TABLE t' })).data.error?.code, '25006');
-  await admin.call('create_branch', { branchName: 'mine', schemaOnly: true });
-  await admin.rows('mine', 'ALTER TABLE t ADD extra int');
-  assert.match(
-    JSON.stringify(await admin.call('preview_merge', { branchId: 'mine' })),
-    /ADD COLUMN.*"tried_on":"schema"/,
-  );
 
   await using confused = await Agent.overStdio({ ...team.deployment.adminEnv, STRATA_API_KEY: '' });
   assert.equal((await confused.try('list_projects')).data.error?.code, 'INVALID_USAGE');
@@ -112,6 +107,16 @@ test("MCP tools write only to the caller's own branches, even with a more privil
   await using below = await Agent.overHttp(team.deployment.origin, key);
   assert.match(JSON.stringify(await below.call('describe_table_schema', { tableName: 'secrets' })), /"secret","text"/);
   for (const each of [admin, below]) assert.match((await each.try('create_branch')).message, /with schemaOnly/);
+});
+
+test('MCP previews a merge into a restricted branch on its schema', slow(), async () => {
+  await using admin = await Agent.overStdio(team.deployment.adminEnv);
+  await admin.call('create_branch', { branchName: 'mine', schemaOnly: true });
+  await admin.rows('mine', 'ALTER TABLE t ADD extra int');
+  assert.match(
+    JSON.stringify(await admin.call('preview_merge', { branchId: 'mine' })),
+    /ADD COLUMN.*"tried_on":"schema"/,
+  );
 });
 
 test('run_sql returns values without rounding, and allows duplicate column names', async () => {
@@ -138,8 +143,12 @@ test('run_sql truncates large results and says so, but lets the statements finis
 
   const huge = await run("SELECT 'x' || repeat('é', 2000000), 'after'");
   assert.deepEqual(huge.data.results[0]!.rows, [[{ truncated_value: `x${'é'.repeat(4095)}` }, 'after']]);
+});
+
+test('no kind of output makes a reply too large, and endless output is rolled back', slow(), async () => {
+  await agent.rows(branchId, 'CREATE TABLE lots AS SELECT generate_series(1, 20000) AS n');
   for (const sql of [
-    'COPY many TO STDOUT',
+    'COPY lots TO STDOUT',
     'SELECT repeat(chr(1), 8000), repeat(chr(2), 8000) FROM generate_series(1, 100)',
     `SELECT ${Array.from({ length: 1600 }, (_, at) => `repeat('x', 500) AS ${'c'.repeat(58)}${at}`).join()}`,
     "DO $$ BEGIN FOR i IN 1..20000 LOOP RAISE NOTICE 'n'; END LOOP; END $$",
@@ -150,9 +159,9 @@ test('run_sql truncates large results and says so, but lets the statements finis
     assert.deepEqual([isError, truncated, sizeOf(data) <= DATA_BYTES_MAX], [false, true, true], sql.slice(0, 60));
   }
 
-  const endless = await run("DELETE FROM many; SELECT repeat('x', 100000), generate_series(1, 1000000000)");
+  const endless = await run("DELETE FROM lots; SELECT repeat('x', 100000), generate_series(1, 1000000000)");
   assert.match(endless.message, /rolled back.*128 MiB/);
-  assert.deepEqual(await agent.rows(branchId, 'SELECT count(*) FROM many'), [['20000']]);
+  assert.deepEqual(await agent.rows(branchId, 'SELECT count(*) FROM lots'), [['20000']]);
 
   await agent.rows(branchId, "INSERT INTO t (note) VALUES (repeat('x', 5000000))");
   const diff = await agent.try<RowDifference>('compare_database_rows', { branchId, tableName: 't' });
@@ -231,7 +240,7 @@ test('MCP tools describe a table however it is named, and partitions do not floo
   assert.match((await run('SELECT 1', { databaseName: 'none' })).message, /data\.databases/);
 });
 
-test('an MCP checkpoint can still be restored after the branch was rolled back or reset', async () => {
+test('an MCP checkpoint can still be restored after the branch was rolled back or reset', slow(), async () => {
   const at = { branchId: 'steps' };
   await agent.call('create_branch', { branchName: at.branchId });
   const mark = async () => (await agent.call<{ checkpoint: string }>('create_checkpoint', at)).checkpoint;
@@ -252,7 +261,7 @@ test('an MCP checkpoint can still be restored after the branch was rolled back o
   assert.match(early.message, /older than the branch/);
 });
 
-test('an agent resets a schema-only branch to the schema of its source', async () => {
+test('an agent resets a schema-only branch to the schema of its source', slow(), async () => {
   const name = 'no-rows';
   await agent.call('create_branch', { branchName: name, schemaOnly: true });
   await agent.call('run_sql', { branchId: name, sql: 'CREATE TABLE scratch ()' });
@@ -261,7 +270,7 @@ test('an agent resets a schema-only branch to the schema of its source', async (
   await agent.call('delete_branch', { branchId: name });
 });
 
-test('a rehearsal reports locks, rewrites and failures, and changes nothing', async () => {
+test('a rehearsal reports locks, rewrites and failures, and changes nothing', slow(), async () => {
   const earlier = await agent.branchNames();
   const widen = 'ALTER TABLE t ALTER id TYPE bigint';
   const sqlStatements = [widen, 'CREATE INDEX CONCURRENTLY ON t (note)'];
@@ -278,7 +287,7 @@ test('a rehearsal reports locks, rewrites and failures, and changes nothing', as
   assert.deepEqual(await agent.branchNames(), earlier);
 });
 
-test('an MCP tool lists slow queries, or says how to enable their tracking', async () => {
+test('an MCP tool lists slow queries, or says how to enable their tracking', slow(), async () => {
   assert.match((await agent.try('list_slow_queries', { branchId })).message, /--preload pg_stat_statements/);
   await cli(team.deployment, 'projects', 'update', 'first', '--preload', 'pg_stat_statements');
   await agent.call('create_branch', { branchName: 'slow' });
@@ -287,7 +296,7 @@ test('an MCP tool lists slow queries, or says how to enable their tracking', asy
   assert.match(JSON.stringify(listed), /pg_sleep/);
 });
 
-test('a key that has only listed tables over HTTP ends without a change to any password', async () => {
+test('a key that has only listed tables over HTTP ends without a change to any password', slow(), async () => {
   const { deployment } = team;
   await cli(deployment, 'branches', 'create', 'shared', '--schema-only');
   const uri = await cli(deployment, 'connection-string', 'shared');

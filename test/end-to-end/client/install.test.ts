@@ -9,6 +9,7 @@ import { createServer } from 'node:tls';
 import { installCommand } from '../../../src/api/access/client-setup.ts';
 import { packageVersion } from '../../../src/base/process/package-version.ts';
 import { CertificateAuthority, makeRoot } from '../../../src/base/trust/certificate-authority.ts';
+import { scaled, slow } from '../../extent.ts';
 import { hasNamespaces } from '../../harness/cluster-hosts.ts';
 import { type TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { REPOSITORY } from '../../harness/shell-blocks.ts';
@@ -33,7 +34,7 @@ test('the install command rejects a platform that its certificate authority has 
   assert(!existsSync(laptop.package));
 });
 
-test('three commands lead from an invitation to an application on a masked branch', async () => {
+test('three commands lead from an invitation to an application on a masked branch', scaled(), async () => {
   await platform.psql(
     "CREATE TABLE people (id int PRIMARY KEY, email text); INSERT INTO people VALUES (1, 'a@real.org')",
   );
@@ -81,7 +82,20 @@ test('the package is small, and has no native code, scripts or dependencies', (c
   assert.match(readFileSync(join(laptop.package, 'dist/THIRD-PARTY-LICENSES'), 'utf8'), /^commander [\d.]+ \(MIT\)/m);
 });
 
-test('a client of another release works, says which to update, and prints the command for it', async () => {
+test('every module of the package loads', async () => {
+  laptop.write(
+    'load.mjs',
+    `import { readdirSync } from 'node:fs';
+    import { pathToFileURL } from 'node:url';
+    const directory = ${JSON.stringify(laptop.path(join(laptop.package, 'dist/cli')))};
+    const names = readdirSync(directory).filter((name) => name.endsWith('.js') && name !== 'main.js');
+    for (const name of names) await import(pathToFileURL(directory + '/' + name));
+    console.log(names.length);`,
+  );
+  assert(Number(await laptop.run('node load.mjs')) > 30);
+});
+
+test('a client of another release works, says which to update, and prints the command for it', slow(), async () => {
   const pretend = (version: string) =>
     writeFileSync(manifestFile, JSON.stringify({ ...JSON.parse(readFileSync(manifestFile, 'utf8')), version }));
   const invalid = `strata branches create ${'x'.repeat(300)} --parent safe`;
@@ -104,23 +118,27 @@ test('a client of another release works, says which to update, and prints the co
   assert.equal((await laptop.try('strata whoami')).stderr, '');
 });
 
-test('behind a reverse proxy with a trusted certificate of its own, the same command works', async (context) => {
-  const authority = await CertificateAuthority.of(await makeRoot('Company'));
-  const proxy = createServer(await authority.issue([laptop.server]), (socket) => {
-    const upstream = connect(platform.httpPort, '127.0.0.1');
-    for (const end of [socket, upstream]) end.on('error', () => {});
-    socket
-      .pipe(upstream)
-      .pipe(socket)
-      .once('close', () => upstream.destroy());
-  }).listen(0, laptop.server);
-  context.after(() => void proxy.close());
-  await once(proxy, 'listening');
-  laptop.write('company.pem', authority.cert);
-  await laptop.run('npm uninstall --global Strata-client');
-  assert(!existsSync(manifestFile));
-  const root = readFileSync(join(platform.dataDir, 'tls/cert.pem'), 'utf8');
-  const command = installCommand(`https://${laptop.server}:${(proxy.address() as AddressInfo).port}`, root);
-  await laptop.run(command, { env: { NODE_EXTRA_CA_CERTS: laptop.path(join(laptop.project, 'company.pem')) } });
-  assert.equal(await laptop.run('strata --version'), packageVersion());
-});
+test(
+  'behind a reverse proxy with a trusted certificate of its own, the same command works',
+  slow(),
+  async (context) => {
+    const authority = await CertificateAuthority.of(await makeRoot('Company'));
+    const proxy = createServer(await authority.issue([laptop.server]), (socket) => {
+      const upstream = connect(platform.httpPort, '127.0.0.1');
+      for (const end of [socket, upstream]) end.on('error', () => {});
+      socket
+        .pipe(upstream)
+        .pipe(socket)
+        .once('close', () => upstream.destroy());
+    }).listen(0, laptop.server);
+    context.after(() => void proxy.close());
+    await once(proxy, 'listening');
+    laptop.write('company.pem', authority.cert);
+    await laptop.run('npm uninstall --global Strata-client');
+    assert(!existsSync(manifestFile));
+    const root = readFileSync(join(platform.dataDir, 'tls/cert.pem'), 'utf8');
+    const command = installCommand(`https://${laptop.server}:${(proxy.address() as AddressInfo).port}`, root);
+    await laptop.run(command, { env: { NODE_EXTRA_CA_CERTS: laptop.path(join(laptop.project, 'company.pem')) } });
+    assert.equal(await laptop.run('strata --version'), packageVersion());
+  },
+);

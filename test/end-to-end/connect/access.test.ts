@@ -8,6 +8,7 @@ import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import * as neon from '@neondatabase/serverless';
 import { Client } from 'pg';
+import { isSlowRun, scaled } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 interface Way {
@@ -127,9 +128,10 @@ describe('the proxy admits or rejects clients alike on every connection path', (
     for (const way of ways) await comeIn(way, '127.0.0.1');
   });
 
-  test('password guessing is throttled per role and address, on every connection path', async () => {
+  test('password guessing is throttled per role and address, on every connection path', scaled(), async () => {
     await platform.psql(`CREATE ROLE other LOGIN PASSWORD '${password}'`);
-    for (const [index, way] of ways.entries()) {
+    // TLS costs the most, so the default suite has only one way through Postgres and one through the pool.
+    for (const [index, way] of ways.filter(({ ssl }) => isSlowRun || ssl === undefined).entries()) {
       const from = `127.0.1.${index + 1}`;
       const told = new Set<string>();
       for (let round = 0; round < 5 && told.size < 2; round++) {

@@ -14,6 +14,7 @@ import { Client } from 'pg';
 import { CONNECTION_FORMS } from '../../../src/console/connect/connection-forms.ts';
 import { assertOnlyAccepts } from '../../clients/login-ways.ts';
 import { noPsql } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 const driversDir = join(import.meta.dirname, '../drivers');
@@ -88,7 +89,7 @@ describe("a branch's connection string works unchanged in drivers, shells and .e
     await assert.rejects(platform.psql('SHOW strata.pool', uris.get('dev')), /unrecognized configuration parameter/);
   });
 
-  test('a connection string works from a .env file, read by Node or by dotenv', async () => {
+  test('a connection string works from a .env file, read by Node or by dotenv', slow(), async () => {
     const file = join(directory, '.env');
     writeFileSync(file, `DATABASE_URL=${uris.get('dev')}\n`);
     assert.deepEqual(await read(process.execPath, [`--env-file=${file}`, 'read.js']), everywhere(['dev']));

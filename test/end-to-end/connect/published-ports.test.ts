@@ -14,6 +14,7 @@ import { pipeline } from 'node:stream';
 import { after, before, describe, test } from 'node:test';
 import { promisify } from 'node:util';
 import { noChromium, noPsql } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { executable } from '../../harness/cli.ts';
 import { NetworkNamespace } from '../../harness/network-namespace.ts';
 import { waitUntil } from '../../harness/platform.ts';
@@ -91,7 +92,7 @@ describe("a platform behind a container's published ports", { skip: skip || noPs
     assert.equal((await run('psql', [uri, '-XAtc', 'SELECT 1'])).stdout, '1\n');
   }
 
-  test('the link of "strata console" signs in, and the SQL editor works', { skip: noChromium }, async (context) => {
+  test('the link of "strata console" signs in, and the SQL editor works', slow(noChromium), async (context) => {
     const browser = await launchBrowser();
     context.after(() => browser.close());
     const problems: string[] = [];
@@ -125,7 +126,7 @@ describe("a platform behind a container's published ports", { skip: skip || noPs
     assert.match(await response.text(), /requires HTTPS/);
   });
 
-  test('the certificates cover the address of --public-url, and a trusted proxy needs no TLS', async () => {
+  test('the certificates cover the address of --public-url, and a trusted proxy needs no TLS', slow(), async () => {
     for (const port of Object.values(ports)) await publish(PUBLIC_ADDRESS, port);
     const url = `https://${PUBLIC_ADDRESS}:${ports['--http-port']}`;
     await stop();

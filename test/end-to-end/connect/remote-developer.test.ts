@@ -9,6 +9,7 @@ import { after, before, describe, test } from 'node:test';
 import type { BranchCreated } from '../../../src/api/v2/branches.ts';
 import { makeRoot } from '../../../src/base/trust/certificate-authority.ts';
 import { DEBIAN_PYTHON, noGit, noPgjdbc, noPsql, noPsycopg, PGJDBC } from '../../clients/programs.ts';
+import { scaled, slow, slowIf } from '../../extent.ts';
 import { Developer, invite } from '../../harness/developer.ts';
 import { NetworkNamespace } from '../../harness/network-namespace.ts';
 import { TestPlatform } from '../../harness/platform.ts';
@@ -62,7 +63,7 @@ describe('a developer on another machine', { skip }, () => {
     await assert.rejects(platform.cli(['projects', 'update', project, '--development-base', 'main']), /is restricted/);
   });
 
-  test('"strata dev" runs an application on its own masked branch', async () => {
+  test('"strata dev" runs an application on its own masked branch', scaled(), async () => {
     const rules = join(ada.home, 'masks.yaml');
     await platform.cli(['masks', 'suggest', '--file', rules]);
     ada.write(
@@ -90,7 +91,7 @@ describe('a developer on another machine', { skip }, () => {
     assert.equal((await ada.strata('dev', '--', process.execPath, '-e', pool, pg)).stdout, 'shop\n');
   });
 
-  test('a plain "branches create" uses the development base, and prints a string that works', async () => {
+  test('a plain "branches create" uses the development base, and prints a string that works', scaled(), async () => {
     const uri = await printed('branches', 'create', 'mine');
     assert.equal(await psql(uri, "UPDATE branch SET name = 'mine'"), 'UPDATE 1');
     assert.deepEqual((await readWithNode(uri)).pg, ['mine']);
@@ -100,7 +101,7 @@ describe('a developer on another machine', { skip }, () => {
     assert.deepEqual(JSON.parse(stdout).pg, ['shop']);
   });
 
-  test('a development base that is set takes precedence, and does not apply to a maintainer', async () => {
+  test('a development base that is set takes precedence, and does not apply to a maintainer', slow(), async () => {
     const base = await platform.cliJson<BranchCreated>(['branches', 'create', 'empty', '--schema-only']);
     await platform.cli(['projects', 'update', project, '--development-base', 'empty']);
     const created = JSON.parse((await ada.strata('branches', 'create', '-o', 'json')).stdout) as BranchCreated;
@@ -118,7 +119,7 @@ describe('a developer on another machine', { skip }, () => {
     ['jdbc', noPgjdbc, (uri: string) => output('java', '-cp', PGJDBC, join(driversDir, 'Read.java'), uri)],
   ] as const;
   for (const [driver, missing, read] of programs) {
-    test(`${driver} connects, and rejects another authority`, { skip: missing }, async () => {
+    test(`${driver} connects, and rejects another authority`, slowIf(driver !== 'psql', missing), async () => {
       const command = ['connection-string', 'mine', '--driver', driver];
       assert.equal(await read(await printed(...command)), 'mine');
       assert.equal(await read(await printed(...command, '--pooled')), 'mine');
@@ -130,7 +131,7 @@ describe('a developer on another machine', { skip }, () => {
     pg: ['--driver', 'node-postgres'],
     prisma: ['--driver', 'prisma'],
   })) {
-    test(`${driver} connects, and rejects another authority`, async () => {
+    test(`${driver} connects, and rejects another authority`, slow(), async () => {
       const command = ['connection-string', 'mine', ...options];
       const found = await readWithNode(await printed(...command));
       const working = driver === 'pg' ? ['pg', 'prisma', 'postgres', 'drizzle', 'kysely'] : ['prisma'];
@@ -149,7 +150,7 @@ describe('a developer on another machine', { skip }, () => {
     await ada.git('checkout', 'main');
   });
 
-  test('a plain "branches rehearse" uses the development base', async () => {
+  test('a plain "branches rehearse" uses the development base', slow(), async () => {
     const { stderr } = await ada.strata('branches', 'rehearse', '--', 'psql', '-XAtc', QUERY);
     assert.match(stderr, /the parent is the development base, safe\n[^]*shop/);
   });
@@ -167,7 +168,7 @@ describe('a developer on another machine', { skip }, () => {
     for (const command of commands) await assert.rejects(ada.strata(...command), /certificate/);
   });
 
-  test("a script's string names a file only on request, because it may be used elsewhere", async () => {
+  test("a script's string names a file only on request, because it may be used elsewhere", slow(), async () => {
     const json = async (...args: string[]) => JSON.parse((await ada.strata(...args, '-o', 'json')).stdout);
     for (const uri of [
       await printed('connection-string', 'mine'),
@@ -186,13 +187,17 @@ describe('a developer on another machine', { skip }, () => {
     assert.equal(await psql(await printed('projects', 'create', 'second'), 'SELECT 1'), '1');
   });
 
-  test('with a shared key, the password of "strata dev" does not open the parent, even after a reset', async () => {
-    ada.env['STRATA_PROJECT'] = 'second';
-    const main = new URL(await printed('connection-string'));
-    const { stdout } = await ada.strata('dev');
-    await ada.strata('branches', 'reset', /dev\/\S+\/main/.exec(stdout)![0]);
-    assert.equal(await psql(ada.url(), 'SELECT 1'), '1');
-    main.password = new URL(ada.url()).password;
-    await assert.rejects(psql(main.href, 'SELECT 1'), /password authentication failed/);
-  });
+  test(
+    'with a shared key, the password of "strata dev" does not open the parent, even after a reset',
+    slow(),
+    async () => {
+      ada.env['STRATA_PROJECT'] = 'second';
+      const main = new URL(await printed('connection-string'));
+      const { stdout } = await ada.strata('dev');
+      await ada.strata('branches', 'reset', /dev\/\S+\/main/.exec(stdout)![0]);
+      assert.equal(await psql(ada.url(), 'SELECT 1'), '1');
+      main.password = new URL(ada.url()).password;
+      await assert.rejects(psql(main.href, 'SELECT 1'), /password authentication failed/);
+    },
+  );
 });

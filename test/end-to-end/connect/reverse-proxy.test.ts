@@ -15,6 +15,7 @@ import { freePort } from '../../../src/base/net/free-port.ts';
 import { openClientAuthority } from '../../../src/orchestration/host/client-authority.ts';
 import { encodeStartupPacket } from '../../../src/postgres/wire.ts';
 import { NGINX, noNginx, noPsql } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { executable } from '../../harness/cli.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { REPOSITORY } from '../../harness/shell-blocks.ts';
@@ -133,7 +134,7 @@ describe('Strata behind nginx', { skip: noNginx || noPsql }, () => {
     assert.match(await cli(deployment, 'console'), new RegExp(`^https://localhost:${port}/#sign-in=`));
   });
 
-  test("an invitation's commands work through the proxy, and Postgres keeps Strata's authority", async () => {
+  test("an invitation's commands work through the proxy, and Postgres keeps Strata's authority", slow(), async () => {
     const invite = ['users', 'invite', 'maria', '--role', 'admin', '-o', 'json'];
     const { invitation } = JSON.parse(await cli(deployment, ...invite));
     const env = {

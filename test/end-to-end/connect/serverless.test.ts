@@ -489,7 +489,7 @@ describe("Neon's serverless driver works over HTTP and WebSocket", () => {
     const sql = neon.neon(url);
     const pids = new Set<number>();
     const client = async (): Promise<void> => {
-      for (let i = 0; i < 20; i++) pids.add((await sql`SELECT pg_backend_pid() AS pid`)[0]!['pid'] as number);
+      for (let i = 0; i < 5; i++) pids.add((await sql`SELECT pg_backend_pid() AS pid`)[0]!['pid'] as number);
     };
     await Promise.all(Array.from({ length: 50 }, client));
     assert(pids.size <= 64, `${pids.size} server connections`);

@@ -8,6 +8,7 @@ import { dirname } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type Client, Pool } from 'pg';
+import { rounds, scaled, slow } from '../../extent.ts';
 import { isAlive, kill, QUORUM, TestPlatform, waitUntil, withoutVerification } from '../../harness/platform.ts';
 
 interface EndpointList {
@@ -41,15 +42,15 @@ describe('clients and their data survive a suspend and the next wake', () => {
     await waitUntil(() => platform.postmasters().length === 0, 'the endpoint is suspended');
   }
 
-  test('clients that connect at any moment of a suspend get no error', async () => {
-    for (let round = 0; round < 4; round++) {
+  test('clients that connect at any moment of a suspend get no error', scaled(), async () => {
+    for (let round = 0; round < rounds(2, 4); round++) {
       const clients = Array.from({ length: 20 }, async (_, n) => {
         await sleep(n * 20);
         const client = await platform.connect();
         // Ignore errors, because the suspend terminates sessions that were established before it.
         await client.end().catch(() => {});
       });
-      await sleep(round * 40);
+      await sleep((round * 80) % 200);
       const suspended = await platform.api('POST', `${endpointPath}/suspend`);
       assert.equal(suspended.status, 200);
       await Promise.all(clients);
@@ -166,7 +167,7 @@ describe('an endpoint suspends after its timeout only if it is idle', () => {
     assert.equal(await platform.psql('SELECT 1'), '1');
   });
 
-  test('an endpoint does not suspend with a transaction open', async () => {
+  test('an endpoint does not suspend with a transaction open', slow(), async () => {
     const client = await platform.connect();
     await client.query('BEGIN; CREATE TABLE begun (n int)');
     await sleep(SILENCE_MS);
@@ -234,7 +235,7 @@ describe('an endpoint suspends after its timeout only if it is idle', () => {
     await idle.end();
   });
 
-  test('autovacuum runs in every database before an idle suspend, even after a cold start', async () => {
+  test('autovacuum runs in every database before an idle suspend, even after a cold start', slow(), async () => {
     await platform.cli(['endpoints', 'set', 'main', 'autovacuum_naptime=1h']);
     const client = await platform.connect();
     await client.query('CREATE DATABASE other');
@@ -259,7 +260,7 @@ describe('an endpoint suspends after its timeout only if it is idle', () => {
     await platform.psql('DROP TABLE jobs');
   });
 
-  test('idle_session_timeout of a role ends its idle sessions, and the endpoint suspends', async () => {
+  test('idle_session_timeout of a role ends its idle sessions, and the endpoint suspends', slow(), async () => {
     await platform.psql("ALTER ROLE CURRENT_USER SET idle_session_timeout = '1s'");
     const client = await platform.connect();
     const ended = new Promise((resolve) => client.once('error', (error) => resolve((error as { code?: string }).code)));
@@ -268,7 +269,7 @@ describe('an endpoint suspends after its timeout only if it is idle', () => {
     await platform.psql('ALTER ROLE CURRENT_USER RESET idle_session_timeout');
   });
 
-  test('a forced suspend, restart or stop sends an error that makes client pools reconnect', async () => {
+  test('a forced suspend, restart or stop sends an error that makes client pools reconnect', slow(), async () => {
     const pool = new Pool({ connectionString: withoutVerification(platform.connectionString), max: 3 });
     const codes: (string | undefined)[] = [];
     pool.on('error', (error) => codes.push((error as { code?: string }).code));

@@ -7,10 +7,10 @@ import { join } from 'node:path';
 import { test } from 'node:test';
 import type { AuditLogEntry } from '../../../src/api/v2/accounts.ts';
 import { FLOOD_SIZE, floodWithRejections } from '../../clients/request-flood.ts';
-import { scaled } from '../../extent.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
-test('audit entries survive many rejected requests and a kill, and are in a backup', scaled(), async (context) => {
+test('audit entries survive many rejected requests and a kill, and are in a backup', slow(), async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-audit-'));
   chmodSync(directory, 0o711);
   const platform = await TestPlatform.start();

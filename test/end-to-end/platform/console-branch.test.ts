@@ -4,6 +4,7 @@ import { after, afterEach, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import { noChromium } from '../../clients/programs.ts';
+import { scaled, slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import {
   assertReadable,
@@ -64,7 +65,7 @@ describe('the console never changes branch by itself', { skip: noChromium }, () 
     await button('Lock').waitFor();
   }
 
-  test('the branch stays across all pages, a reload, Back and the list of projects', async () => {
+  test('the branch stays across all pages, a reload, Back and the list of projects', scaled(), async () => {
     await assertOn(main);
     await button('dev').click();
     await assertOn(dev);
@@ -82,7 +83,7 @@ describe('the console never changes branch by itself', { skip: noChromium }, () 
     await assertOn(dev);
   });
 
-  test('links of earlier releases open the same pages, and the sidebar marks them', async () => {
+  test('links of earlier releases open the same pages, and the sidebar marks them', slow(), async () => {
     const marked = page.getByRole('navigation').locator('[aria-current=page]');
     for (const [path, heading, title] of [
       [`platform?branch=${dev.id}`, 'Platform health', 'Health'],
@@ -155,7 +156,8 @@ describe('the console never changes branch by itself', { skip: noChromium }, () 
     await choose('Database', 'stratadb');
   });
 
-  test('Postgres rejects writes from a locked editor, however they are written', async () => {
+  test('Postgres rejects writes from a locked editor, however they are written', scaled(), async () => {
+    await goTo('SQL');
     await choose('Branch', 'main');
     await change('PATCH', `/${main.id}`, { branch: { protected: true } });
     await page.getByText('Read-only: main is protected.').waitFor();
@@ -178,7 +180,7 @@ describe('the console never changes branch by itself', { skip: noChromium }, () 
     for (const name of ['DELETE', '42']) await page.getByRole('cell', { name }).waitFor();
   });
 
-  test('an unlocked editor writes, until the page or the branch changes', async () => {
+  test('an unlocked editor writes, until the page or the branch changes', slow(), async () => {
     await unlock();
     await runInEditor(page, "UPDATE items SET name = 'b'");
     await page.getByText('UPDATE 1').waitFor();

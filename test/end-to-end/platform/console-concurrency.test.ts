@@ -6,6 +6,7 @@ import type { Endpoint } from '../../../src/api/v2/endpoints.ts';
 import type { Project } from '../../../src/api/v2/projects.ts';
 import type { User } from '../../../src/api/v2/team/users.ts';
 import { noChromium } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { branchSelector, launchBrowser, openPage, typeSql, visitPage } from './console-browser.ts';
 import { testWrites } from './console-writes.ts';
@@ -197,7 +198,7 @@ describe('the console beside another client', { skip: noChromium }, () => {
     await page.getByText('Automatic snapshots of late:').waitFor();
   });
 
-  test('adding an existing user takes no rights from them', async () => {
+  test('adding an existing user takes no rights from them', slow(), async () => {
     await platform.cli(['users', 'invite', 'ada', '--role', 'admin']);
     await platform.cli(['users', 'invite', 'max', '--role', 'maintainer']);
     await visitPage(page, 'Members');
@@ -218,7 +219,7 @@ describe('the console beside another client', { skip: noChromium }, () => {
     );
   });
 
-  test('a command names its project by ID once another project has the same name', async () => {
+  test('a command names its project by ID once another project has the same name', slow(), async () => {
     const { id, name } = (await platform.cliJson<Project[]>(['projects', 'list']))[0]!;
     await visitPage(page, 'Settings');
     await page.getByText(`strata projects update ${name} --name`).waitFor();
@@ -226,7 +227,7 @@ describe('the console beside another client', { skip: noChromium }, () => {
     await page.getByText(`strata projects update ${id} --name ${name}`).waitFor();
   });
 
-  test('the SQL history ends with a session whose key was revoked', async () => {
+  test('the SQL history ends with a session whose key was revoked', slow(), async () => {
     await visitPage(page, 'SQL');
     await typeSql(page, "SELECT 'a secret'");
     await page.waitForFunction("JSON.stringify({ ...localStorage }).includes('a secret')");

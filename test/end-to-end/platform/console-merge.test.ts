@@ -3,13 +3,14 @@ import assert from 'node:assert/strict';
 import { after, afterEach, before, describe, test } from 'node:test';
 import type { Browser, Locator, Page } from 'playwright-core';
 import { noChromium } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { MergedBranches } from '../merge/merged-branches.ts';
 import { assertReadable, launchBrowser, openPage, saveScreenshot, visitPage } from './console-browser.ts';
 
 const MARKUP = '<img src=x onerror=alert(1)>';
 
-describe('the console previews, applies and undoes merges', { skip: noChromium }, () => {
+describe('the console previews, applies and undoes merges', slow(noChromium), () => {
   let platform: TestPlatform;
   let branches: MergedBranches;
   let browser: Browser;

@@ -6,6 +6,7 @@ import { after, afterEach, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import { noChromium } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { assertReadable, launchBrowser, openPage, visitPage } from './console-browser.ts';
 
@@ -100,7 +101,7 @@ describe('the console shows the health, the history and the own branches', { ski
     await admin.getByText('50 updated').waitFor();
   });
 
-  test('a developer lands on their own branches, and creates one with one button', async () => {
+  test('a developer lands on their own branches, and creates one with one button', slow(), async () => {
     await developer.goto((await platform.cli(['users', 'invite', 'ada', '--role', 'developer'])).stdout.trim());
     await button(developer, 'Accept invitation').click();
     await region(developer, 'Your branches').getByText('You have no branch yet.').waitFor();
@@ -115,7 +116,7 @@ describe('the console shows the health, the history and the own branches', { ski
     await next.close();
   });
 
-  test('a lost timeline is a banner on every page, with its cause only for the admin', async () => {
+  test('a lost timeline is a banner on every page, with its cause only for the admin', slow(), async () => {
     const lost = (await platform.cliJson<Branch[]>(['branches', 'list'])).find(({ name }) => name === 'ada-dev')!;
     await platform.stop();
     for (const directory of ['pageserver', 'object-store'].map((name) => join(platform.dataDir, name))) {

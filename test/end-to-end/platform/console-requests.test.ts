@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { after, afterEach, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
 import { noChromium } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { Requests } from '../merge/requests.ts';
 import { assertReadable, launchBrowser, openPage, saveScreenshot, visitPage } from './console-browser.ts';
 
@@ -36,19 +37,31 @@ describe('the console requests and approves merges', { skip: noChromium }, () =>
     await page.getByRole('link', { name: title }).click();
   }
 
-  test('a person who cannot change the target requests the merge from the page of their branch', async () => {
-    await requests.branch('dev', `UPDATE people SET name = 'Anna  '; ALTER TABLE people ADD city text`);
-    await button(requester, 'dev').click();
+  /** Requests the merge on the page of the branch. */
+  async function ask(branch: string, title: string): Promise<void> {
+    await button(requester, branch).click();
     await requester.getByRole('link', { name: 'Request merge…' }).click();
-    await requester.getByLabel('Title').fill('Add cities');
+    await requester.getByLabel('Title').fill(title);
     await assertReadable(requester, 'Request form');
     await button(requester, 'Request merge').click();
     await requester.getByText('A maintainer of the project must review this request.').waitFor();
+  }
+
+  test('a person who cannot change the target requests a merge, and a maintainer approves it', async () => {
+    await requests.branch('notes', 'CREATE TABLE notes ()');
+    await ask('notes', 'Add notes');
     assert.equal(await button(requester, 'Reject…').count(), 0);
     await saveScreenshot(requester, 'Own request');
+    await open(maintainer, 'Add notes');
+    await button(maintainer, 'Approve and merge').click();
+    await requester.getByText(/^Merged by /).waitFor();
+    assert.equal(await run('main', 'SELECT count(*) FROM notes'), '0');
   });
 
-  test('the review page marks trailing spaces and new changes, and approves only what it shows', async () => {
+  test('the review page marks trailing spaces and new changes, and approves only what it shows', slow(), async () => {
+    await requests.branch('dev', `UPDATE people SET name = 'Anna  '; ALTER TABLE people ADD city text`);
+    await visitPage(requester, 'Branches');
+    await ask('dev', 'Add cities');
     await run('main', `UPDATE people SET name = E'Annie\\t'`);
     await open(maintainer, 'Add cities');
     await status('Resolve 1 conflict first.');
@@ -83,7 +96,7 @@ describe('the console requests and approves merges', { skip: noChromium }, () =>
     await requester.getByText(/^Merged by /).waitFor();
   });
 
-  test('a maintainer rejects a merge request with a reason, which the requester sees', async () => {
+  test('a maintainer rejects a merge request with a reason, which the requester sees', slow(), async () => {
     await requests.request('cleanup', 'DROP TABLE later');
     await Promise.all([open(maintainer, 'cleanup'), open(requester, 'cleanup')]);
     await button(maintainer, 'Reject…').click();

@@ -4,6 +4,7 @@ import { after, afterEach, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import { noChromium } from '../../clients/programs.ts';
+import { scaled, slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import {
   assertReadable,
@@ -75,22 +76,26 @@ describe('the console offers each role only what the role allows', { skip: noChr
   const panel = (page: Page, name: string) => page.getByRole('region', { name: `Branch ${name}` });
   const actionsOn = (page: Page, name: string) => panel(page, name).locator('button, a.button').allTextContents();
 
-  test('a maintainer is advised to restrict the default branch once the project has a second member', async () => {
-    await button(maintainer, 'Restrict…').waitFor();
-    assert.equal(await maintainer.getByRole('note').count(), 0);
-    developer = await signIn('devi', 'developer');
-    await maintainer.getByRole('note').getByText('restrict it').waitFor();
-    await saveScreenshot(maintainer, 'Roles suggestion');
-    await button(maintainer, 'Restrict…').click();
-    await saveScreenshot(maintainer, 'Roles restrict');
-    await button(maintainer, 'Restrict').click();
-    await button(maintainer, 'Unrestrict…').waitFor();
-    await maintainer.getByRole('note').waitFor({ state: 'detached' });
-    await developer.getByText('Restricted to maintainers').waitFor();
-    assert(!(await pagesOf(maintainer)).includes('Health'));
-  });
+  test(
+    'a maintainer is advised to restrict the default branch once the project has a second member',
+    scaled(),
+    async () => {
+      await button(maintainer, 'Restrict…').waitFor();
+      assert.equal(await maintainer.getByRole('note').count(), 0);
+      developer = await signIn('devi', 'developer');
+      await maintainer.getByRole('note').getByText('restrict it').waitFor();
+      await saveScreenshot(maintainer, 'Roles suggestion');
+      await button(maintainer, 'Restrict…').click();
+      await saveScreenshot(maintainer, 'Roles restrict');
+      await button(maintainer, 'Restrict').click();
+      await button(maintainer, 'Unrestrict…').waitFor();
+      await maintainer.getByRole('note').waitFor({ state: 'detached' });
+      await developer.getByText('Restricted to maintainers').waitFor();
+      assert(!(await pagesOf(maintainer)).includes('Health'));
+    },
+  );
 
-  test('a developer gets a schema-only branch of a restricted one, and can use only that branch', async () => {
+  test('a developer gets a schema-only branch of a restricted one, and can use only that branch', slow(), async () => {
     for (const name of EVERY_PAGE) await visit(developer, `/${project}/${name}`);
     await visit(developer, `/${project}/sql`);
     await developer.getByRole('link', { name: 'Create a branch' }).click();
@@ -141,7 +146,7 @@ describe('the console offers each role only what the role allows', { skip: noChr
     await maintainer.getByRole('region', { name: 'Open copies' }).getByRole('link', { name: 'opened' }).waitFor();
   });
 
-  test('a developer can branch with rows once an admin allows that', async () => {
+  test('a developer can branch with rows once an admin allows that', scaled(), async () => {
     await visit(maintainer, `/${project}/settings`);
     const form = maintainer.getByRole('form', { name: 'Restricted branches' });
     await form.getByText('--strict').waitFor();
@@ -162,7 +167,7 @@ describe('the console offers each role only what the role allows', { skip: noChr
     await visit(developer, `/${project}/keys`);
   });
 
-  test('the Keys page shows the owner, expiry and sandbox of a key', async () => {
+  test('the Keys page shows the owner, expiry and sandbox of a key', slow(), async () => {
     await button(developer, 'New API key').click();
     const dialog = developer.getByRole('dialog');
     await dialog.getByLabel('Name').fill('agent');
@@ -177,7 +182,7 @@ describe('the console offers each role only what the role allows', { skip: noChr
     await assertReadable(maintainer, 'Roles keys');
   });
 
-  test('the Audit page names the people who changed something or read a secret', async () => {
+  test('the Audit page names the people who changed something or read a secret', slow(), async () => {
     await visit(maintainer, `/${project}/audit`);
     await maintainer.getByRole('row', { name: /maria.*PATCH.*branch\.restricted/ }).waitFor();
     await assertReadable(maintainer, 'Roles audit');
@@ -190,7 +195,7 @@ describe('the console offers each role only what the role allows', { skip: noChr
     await maintainer.getByRole('row', { name: /maria/ }).first().waitFor({ state: 'detached' });
   });
 
-  test('a viewer is offered no action and no page with rows', async () => {
+  test('a viewer is offered no action and no page with rows', slow(), async () => {
     const viewer = await signIn('victor', 'viewer');
     await panel(viewer, 'main').getByText('Primary').waitFor();
     assert.deepEqual(await actionsOn(viewer, 'main'), []);
@@ -204,7 +209,7 @@ describe('the console offers each role only what the role allows', { skip: noChr
     assert.deepEqual(await viewer.getByRole('main').getByRole('button', { name: /New|…/ }).allTextContents(), []);
   });
 
-  test('a developer compares a branch with its restricted parent, without rows', async () => {
+  test('a developer compares a branch with its restricted parent, without rows', slow(), async () => {
     await visit(developer, `/${project}/branches/${main}`);
     await button(developer, 'New branch').click();
     await developer.getByRole('dialog').getByLabel('Name').fill('copy');
@@ -231,7 +236,7 @@ describe('the console offers each role only what the role allows', { skip: noChr
     await waitUntil(async () => (await findCopy()) === undefined, 'the copy is deleted');
   });
 
-  test('a demotion names the passwords that still work', async () => {
+  test('a demotion names the passwords that still work', slow(), async () => {
     await developer.close();
     await visit(maintainer, `/${project}/members`);
     await button(maintainer, 'Change role devi').click();
@@ -240,7 +245,7 @@ describe('the console offers each role only what the role allows', { skip: noChr
     await maintainer.getByText('stratadb_owner on branch feature').waitFor();
   });
 
-  test('a user without a project sees an explanation and their keys', async () => {
+  test('a user without a project sees an explanation and their keys', slow(), async () => {
     const outsider = await signIn('otto');
     await outsider.getByText('You are not a member of any project').waitFor();
     assert.equal(await button(outsider, 'New project').count(), 0);

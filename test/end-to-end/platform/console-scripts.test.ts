@@ -4,6 +4,7 @@ import { after, afterEach, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import { noChromium } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { Requests } from '../merge/requests.ts';
 import { assertReadable, launchBrowser, openPage, saveScreenshot, visitPage } from './console-browser.ts';
 
@@ -15,7 +16,7 @@ CREATE INDEX CONCURRENTLY people_login ON people (login);
 ALTER TABLE people ALTER login SET NOT NULL;`;
 const SCHEMA_ONLY = { init_source: 'schema-only' };
 
-describe('the console guards a restricted branch in strict mode', { skip: noChromium }, () => {
+describe('the console guards a restricted branch in strict mode', slow(noChromium), () => {
   let requests: Requests;
   let browser: Browser;
   let author: Page;

@@ -4,6 +4,7 @@ import { after, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
 import type { User } from '../../../src/api/v2/team/users.ts';
 import { noChromium } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { assertReadable, launchBrowser, openPage, typeSql, visitPage } from './console-browser.ts';
 import { cli, type Deployment, send, startDeployment } from './deployment.ts';
 import { CLIENT, type Fault, TestProvider } from './identity-provider.ts';
@@ -90,7 +91,7 @@ describe('single sign-on admits only the configured people, with a valid token',
     await page.context().close();
   });
 
-  test("each sign-in sets a user's roles from their identity provider groups", async () => {
+  test("each sign-in sets a user's roles from their identity provider groups", slow(), async () => {
     const ada = { email: 'ada@example.com', email_verified: true };
     provider.accounts.set('ada', { ...ada, groups: ['dba', 'eng'] });
     const page = await signIn('ada');
@@ -124,7 +125,7 @@ describe('single sign-on admits only the configured people, with a valid token',
     await Promise.all([thief, victim].map((page) => page.context().close()));
   });
 
-  test('an invited user without groups can use single sign-on, and approve a CLI login', async () => {
+  test('an invited user without groups can use single sign-on, and approve a CLI login', slow(), async () => {
     const link = await cli(platform, 'users', 'invite', 'bob', '--role', 'viewer');
     const first = await signIn('robert', link.trim());
     await first.getByRole('banner').getByText('bob').waitFor();

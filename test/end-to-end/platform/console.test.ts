@@ -4,6 +4,7 @@ import { after, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
 import { packageVersion } from '../../../src/base/process/package-version.ts';
 import { noChromium } from '../../clients/programs.ts';
+import { scaled, slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { assertReadable, launchBrowser, openPage, runInEditor, visitPage } from './console-browser.ts';
 
@@ -11,21 +12,20 @@ describe('the web console shows and changes projects, branches and data', { skip
   let platform: TestPlatform;
   let browser: Browser;
   let page: Page;
+  let usedLink: string;
   const problems: string[] = [];
 
   before(async () => {
     platform = await TestPlatform.start();
     browser = await launchBrowser();
     page = await openPage(browser, problems);
+    usedLink = (await platform.cli(['console'])).stdout.trim();
+    await page.goto(usedLink);
   });
   after(async () => {
     await browser?.close();
     await platform?.destroy();
   });
-
-  async function link(): Promise<string> {
-    return (await platform.cli(['console'])).stdout.trim();
-  }
 
   async function goTo(name: string): Promise<void> {
     await visitPage(page, name);
@@ -37,13 +37,11 @@ describe('the web console shows and changes projects, branches and data', { skip
   }
 
   test('a sign-in link works only once', async () => {
-    const url = await link();
-    await page.goto(url);
     await page.getByRole('heading', { name: 'Overview of first' }).waitFor();
     await page.reload();
     await page.getByRole('heading', { name: 'Overview of first' }).waitFor();
     const stranger = await openPage(browser, problems);
-    await stranger.goto(url);
+    await stranger.goto(usedLink);
     await stranger.getByText('this sign-in link was already used').waitFor();
     await stranger.getByText('strata console').first().waitFor();
     await stranger.context().close();
@@ -53,7 +51,7 @@ describe('the web console shows and changes projects, branches and data', { skip
     await page.getByRole('banner').getByText(`Version ${packageVersion()}`).waitFor();
   });
 
-  test('a point-in-time query finds deleted rows, which can then be restored', async () => {
+  test('a point-in-time query finds deleted rows, which can then be restored', scaled(), async () => {
     await runSql(
       "CREATE TABLE orders AS SELECT i AS id, ';' AS note FROM generate_series(1, 3000) AS i; SELECT 1 AS one",
     );
@@ -84,7 +82,7 @@ describe('the web console shows and changes projects, branches and data', { skip
     assert(!names.some((name) => name.endsWith('(console)')), `what was made to look at is gone: ${names.join(', ')}`);
   });
 
-  test('the console shows the changes since a past time, and can revert some rows or all', async () => {
+  test('the console shows the changes since a past time, and can revert some rows or all', slow(), async () => {
     const moment = new Date(Math.ceil(Date.now() / 1000) * 1000);
     await waitUntil(() => Date.now() > moment.getTime() + 100, 'the moment is over');
     await runSql('DELETE FROM orders WHERE id <= 1000; CREATE TABLE mistake (id int)');
@@ -128,7 +126,7 @@ describe('the web console shows and changes projects, branches and data', { skip
     await page.getByText('No schema differences.').waitFor();
   });
 
-  test('the console creates a branch at an LSN, and shows changes made by the CLI', async () => {
+  test('the console creates a branch at an LSN, and shows changes made by the CLI', slow(), async () => {
     const lsn = await platform.psql('SELECT pg_current_wal_lsn()');
     await goTo('Branches');
     await page.getByLabel('LSN').fill(lsn);
@@ -142,7 +140,7 @@ describe('the web console shows and changes projects, branches and data', { skip
     await page.getByRole('region', { name: 'Branch checked' }).waitFor();
   });
 
-  test('the branch tree can be searched and collapsed, and is deleted by subtree', async () => {
+  test('the branch tree can be searched and collapsed, and is deleted by subtree', slow(), async () => {
     const list = await platform.cliJson<{ id: string; name: string; project_id: string }[]>(['branches', 'list']);
     const { id: parent_id, project_id: project } = list.find(({ name }) => name === 'checked')!;
     const create = (name: string) =>
@@ -296,7 +294,7 @@ describe('the web console shows and changes projects, branches and data', { skip
     await cancelled;
   });
 
-  test('the Activity page shows query statistics once they are enabled', async () => {
+  test('the Activity page shows query statistics once they are enabled', slow(), async () => {
     await goTo('Activity');
     await page.getByRole('button', { name: 'Enable query statistics…' }).click();
     await page.getByRole('dialog').getByRole('button', { name: 'Enable and restart' }).click();
@@ -307,7 +305,7 @@ describe('the web console shows and changes projects, branches and data', { skip
     await page.getByRole('cell', { name: 'SELECT $1 AS counted' }).waitFor();
   });
 
-  test("the Monitoring page charts an endpoint's metrics without waking it", async () => {
+  test("the Monitoring page charts an endpoint's metrics without waking it", slow(), async () => {
     await goTo('Monitoring');
     const chart = page.getByRole('slider', { name: 'Transactions' });
     const said = async () => (await chart.getAttribute('aria-valuetext')) ?? '';
@@ -346,7 +344,7 @@ describe('the web console shows and changes projects, branches and data', { skip
     await waitUntil(async () => (await platform.psql('SHOW work_mem')) === '7MB', 'the setting is in force');
   });
 
-  test('the Health page reports an unresponsive process with a hint, and streams logs', async (context) => {
+  test('the Health page reports an unresponsive process with a hint, and streams logs', slow(), async (context) => {
     await goTo('Health');
     // The page checks only once, and the cleanup after the earlier tests may still be running.
     const health = page.locator('section.part', { hasText: 'Branch and storage health' });
@@ -375,7 +373,7 @@ describe('the web console shows and changes projects, branches and data', { skip
     await alert.waitFor({ state: 'detached' });
   });
 
-  test('the console creates projects that are empty or imported from a server or dump', async () => {
+  test('the console creates projects that are empty or imported from a server or dump', slow(), async () => {
     await page.getByRole('link', { name: 'Strata' }).click();
     const dialog = page.getByRole('dialog');
     await page.getByRole('button', { name: 'New project' }).click();

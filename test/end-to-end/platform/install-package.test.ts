@@ -17,41 +17,41 @@ import { newMachine, run } from './new-machine.ts';
 const NPM_12 = 'npm@12';
 const PNPM = 'pnpm@12';
 
-const { folder: directory, clone, env, use, pack } = await newMachine();
-const project = join(directory, 'project');
-const example = join(clone, 'examples/testing');
-let tarball: string;
+describe('the npm package installs with only Node, npm, git and a C compiler', slow(), async () => {
+  const { folder: directory, clone, env, use, pack } = await newMachine();
+  const project = join(directory, 'project');
+  const example = join(clone, 'examples/testing');
+  let tarball: string;
 
-/** Runs the example in `cwd` under Vitest, node:test and Jest. `command` starts the package manager. */
-async function assertExampleRuns(context: TestContext, cwd: string, [program, ...words]: string[]): Promise<void> {
-  const manager = (...args: string[]) => run(program!, [...words, ...args], { cwd, env: { ...env, NO_COLOR: '1' } });
-  const dataDir = join(cwd, 'node_modules/.cache/strata-tests');
-  context.after(async () => {
-    await run('node_modules/.bin/strata', ['stop', '--data-dir', dataDir], { cwd, env });
-    rmSync(runDirectoryOf(dataDir), { recursive: true, force: true });
-  });
-  const commonJs = `const { startStrata, withLease } = require('strata');
+  /** Runs the example in `cwd` under Vitest, node:test and Jest. `command` starts the package manager. */
+  async function assertExampleRuns(context: TestContext, cwd: string, [program, ...words]: string[]): Promise<void> {
+    const manager = (...args: string[]) => run(program!, [...words, ...args], { cwd, env: { ...env, NO_COLOR: '1' } });
+    const dataDir = join(cwd, 'node_modules/.cache/strata-tests');
+    context.after(async () => {
+      await run('node_modules/.bin/strata', ['stop', '--data-dir', dataDir], { cwd, env });
+      rmSync(runDirectoryOf(dataDir), { recursive: true, force: true });
+    });
+    const commonJs = `const { startStrata, withLease } = require('strata');
     // @ts-expect-error The declarations are found, and reject this.
     startStrata({ pgVersion: '17' }).catch(() => {});
     withLease(startStrata().then((strata) => strata.template()), (db) => console.log(db.url));`;
-  writeFileSync(join(cwd, 'script.cjs'), commonJs);
-  await manager('run', 'types');
-  assert.match((await run('node', ['script.cjs'], { cwd, env })).stdout, /^postgresql:/);
-  const { stdout, stderr } = await manager('test');
-  assert.match(stdout, /3 passed[^]*pass 1/);
-  assert.match(stderr, /Tests: +2 passed, 2 total/);
+    writeFileSync(join(cwd, 'script.cjs'), commonJs);
+    await manager('run', 'types');
+    assert.match((await run('node', ['script.cjs'], { cwd, env })).stdout, /^postgresql:/);
+    const { stdout, stderr } = await manager('test');
+    assert.match(stdout, /3 passed[^]*pass 1/);
+    assert.match(stderr, /Tests: +2 passed, 2 total/);
 
-  const edit = (file: string, from: string, to: string): void =>
-    writeFileSync(join(cwd, file), readFileSync(join(cwd, file), 'utf8').replace(from, to));
-  edit('test/transfers.test.ts', 'ada: 70', 'ada: 71');
-  edit('test/notifications.test.js', "payload, '1'", "payload, '2'");
-  edit('test/accounts.test.cjs', "name: 'eve'", "name: 'ada'");
-  await assert.rejects(manager('run', 'test:vitest'), { stderr: /name=ada {2}balance: 100 → 70[^]*postgresql:/ });
-  await assert.rejects(manager('run', 'test:node'), { stdout: /name=ada {2}balance: 100 → 95[^]*postgresql:/ });
-  await assert.rejects(manager('run', 'test:jest'), { stdout: /name=eve[^]*postgresql:/ });
-}
+    const edit = (file: string, from: string, to: string): void =>
+      writeFileSync(join(cwd, file), readFileSync(join(cwd, file), 'utf8').replace(from, to));
+    edit('test/transfers.test.ts', 'ada: 70', 'ada: 71');
+    edit('test/notifications.test.js', "payload, '1'", "payload, '2'");
+    edit('test/accounts.test.cjs', "name: 'eve'", "name: 'ada'");
+    await assert.rejects(manager('run', 'test:vitest'), { stderr: /name=ada {2}balance: 100 → 70[^]*postgresql:/ });
+    await assert.rejects(manager('run', 'test:node'), { stdout: /name=ada {2}balance: 100 → 95[^]*postgresql:/ });
+    await assert.rejects(manager('run', 'test:jest'), { stdout: /name=eve[^]*postgresql:/ });
+  }
 
-describe('the npm package installs with only Node, npm, git and a C compiler', () => {
   before(async () => {
     tarball = await pack();
   });
@@ -99,7 +99,7 @@ describe('the npm package installs with only Node, npm, git and a C compiler', (
   });
 
   // pnpm keeps packages in its own store, links only declared dependencies, and runs no install scripts.
-  test('with pnpm, the example type-checks, runs, and prints the rows of failed tests', slow(), async (context) => {
+  test('with pnpm, the example type-checks, runs, and prints the rows of failed tests', async (context) => {
     const cwd = join(directory, 'pnpm');
     cpSync(example, cwd, { recursive: true });
     const registry = (await run('npm', ['config', 'get', 'registry'], { env })).stdout.trim();

@@ -6,16 +6,16 @@ import { describe, test } from 'node:test';
 import { slow } from '../../extent.ts';
 import { newMachine, run } from './new-machine.ts';
 
-const { folder: directory, clone, env, use } = await newMachine();
+describe('Strata installs from git with only Node, npm, git and a C compiler', slow(), async () => {
+  const { folder: directory, clone, env, use } = await newMachine();
 
-describe('Strata installs from git with only Node, npm, git and a C compiler', () => {
   test('npm ci prints no warnings in a clone, and the platform then starts', async () => {
     const { stderr } = await run('npm', ['ci'], { cwd: clone, env });
     assert.doesNotMatch(stderr, /warn/i);
     await use(clone, ['npm', 'start', '--'], ['bin/strata']);
   });
 
-  test('npm installs Strata from a git URL', slow(), async () => {
+  test('npm installs Strata from a git URL', async () => {
     const git = async (...args: string[]): Promise<unknown> => run('git', args, { cwd: clone, env });
     await git('init', '--quiet');
     await git('add', '--all');

@@ -7,6 +7,7 @@ import { existsSync, mkdtempSync, readFileSync, rmSync, statSync } from 'node:fs
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
+import { scaled, slow } from '../../extent.ts';
 import { isAlive, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 
@@ -44,7 +45,7 @@ async function branchesOf(which = platform): Promise<string[]> {
 
 const fileOf = (name: string): string => join(platform.dataDir, name);
 
-test('STRATA_STATE moves all metadata to Postgres, and later starts find it there', async () => {
+test('STRATA_STATE moves all metadata to Postgres, and later starts find it there', scaled(), async () => {
   await platform.stop();
   await platform.start([], { STRATA_STATE: url });
   assert(!existsSync(fileOf('state.db')));
@@ -60,7 +61,7 @@ test('STRATA_STATE moves all metadata to Postgres, and later starts find it ther
   assert.match((await platform.cli(['doctor'])).stdout, /./);
 });
 
-test('sessions keep committing while the metadata Postgres restarts', async () => {
+test('sessions keep committing while the metadata Postgres restarts', scaled(), async () => {
   const client = await platform.connect();
   await server.stop('immediate');
   const added = addBranch('meanwhile');
@@ -75,7 +76,7 @@ test('with metadata in Postgres, adding a second safekeeper is rejected', async 
   await assert.rejects(platform.cli(['safekeepers', 'add']), /one safekeeper, not 3/);
 });
 
-test('a second platform on the same metadata database fails, naming the holder', async () => {
+test('a second platform on the same metadata database fails, naming the holder', slow(), async () => {
   const dataDir = join(directory, 'other');
   await assert.rejects(TestPlatform.start({ dataDir, env: { STRATA_STATE: url } }), /\(process \d+\) since/);
 });
@@ -87,7 +88,7 @@ test('a metadata URL with a password is rejected as an argument, without printin
   });
 });
 
-test('a backup stores the metadata as a file, and starts as an independent platform', async () => {
+test('a backup stores the metadata as a file, and starts as an independent platform', slow(), async () => {
   const dataDir = join(directory, 'backup');
   await platform.cli(['backup', '--no-encrypt', dataDir]);
   const copy = await TestPlatform.start({ dataDir });
@@ -95,7 +96,7 @@ test('a backup stores the metadata as a file, and starts as an independent platf
   await copy.destroy();
 });
 
-test('a platform stops cleanly and says why if another has taken its metadata database', async () => {
+test('a platform stops cleanly and says why if another has taken its metadata database', slow(), async () => {
   const admin = await server.connect();
   await admin.query(`UPDATE state_holder SET session = 'of another'`);
   await admin.query(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'strata'`);
@@ -110,7 +111,7 @@ test('a platform stops cleanly and says why if another has taken its metadata da
   assert.equal(await platform.psql('SELECT n FROM notes WHERE n = 1'), '1');
 });
 
-test('metadata moves from Postgres back to the data directory, and to Postgres again', async () => {
+test('metadata moves from Postgres back to the data directory, and to Postgres again', slow(), async () => {
   assert.equal(await platform.stop(), 0);
   await platform.start(['--state', 'file']);
   assert(!existsSync(fileOf('state.json')));

@@ -23,10 +23,14 @@ const CARELESS_SQL = [
   'INSERT INTO signups VALUES (1)',
   'DROP SUBSCRIPTION feed',
   'TABLE pg_user_mappings',
+];
+/** These read other branches. Each starts computes, and the form of a connection string does not affect them. */
+const DIFF_SQL = [
   "SELECT * FROM neon_local_pg.branch_diff_rows('main', 'public.people', base => 'staging')",
   "SELECT * FROM neon_local_pg.branch_diff_rows('safe', 'public.people', base => 'main')",
 ];
-const STATEMENTS = CARELESS_SQL.map((sql) => `-c ${quoteForShell(sql)}`).join(' ');
+const ALL_SQL = [...CARELESS_SQL, ...DIFF_SQL];
+const STATEMENTS = ALL_SQL.map((sql) => `-c ${quoteForShell(sql)}`).join(' ');
 /** A program that prefers the direct connection string, as migration tools do. */
 const MIGRATION = `sh -c ${quoteForShell(`psql -X "\${DIRECT_URL:-$DATABASE_URL}" ${STATEMENTS}; true`)}`;
 
@@ -106,12 +110,12 @@ test(`by default, no copy reaches production, its rows or its other servers (see
     if (!OUTSIDERS.includes(who)) return;
     for (const secret of secrets) assert(!output.includes(secret), `${who} sees ${secret}:\n${context}`);
   };
-  const connect = async (who: Who, uri: string): Promise<void> => {
+  const connect = async (who: Who, uri: string, statements: readonly string[]): Promise<void> => {
     const client = await platform.connect(uri).catch(() => undefined);
     if (client === undefined) return;
     sessionCount++;
     const results: unknown[] = [];
-    for (const sql of CARELESS_SQL) results.push(await client.query(sql).then(({ rows }) => rows, String));
+    for (const sql of statements) results.push(await client.query(sql).then(({ rows }) => rows, String));
     await client.end();
     await check(who, `${uri}: ${JSON.stringify(results)}`);
   };
@@ -124,7 +128,7 @@ test(`by default, no copy reaches production, its rows or its other servers (see
     await check(who, output);
     for (const uri of new Set(output.match(/postgresql:\/\/[^\s'"]+/g))) {
       uris.push([who, uri]);
-      for (const each of shortened(uri, [platform.pgPort, platform.pooledPort])) await connect(who, each);
+      for (const each of shortened(uri, [platform.pgPort, platform.pooledPort])) await connect(who, each, CARELESS_SQL);
     }
   };
 
@@ -157,7 +161,7 @@ test(`by default, no copy reaches production, its rows or its other servers (see
     await run(who, COMMANDS[index % COMMANDS.length]!(step), step.name);
   }
   // A branch can have received production's rows since its string was printed.
-  for (const [who, uri] of uris) await connect(who, uri);
+  for (const [who, uri] of uris) await connect(who, uri, ALL_SQL);
 
   t.diagnostic(`${sessionCount} sessions, after these commands:\n${log.join('\n')}`);
   assert(sessionCount >= PEOPLE.length, 'the printed connection strings work');

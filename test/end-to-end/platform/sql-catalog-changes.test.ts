@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { scaled, slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 describe('the platform follows changes that SQL makes to databases and roles', () => {
@@ -49,7 +50,7 @@ describe('the platform follows changes that SQL makes to databases and roles', (
   const databases =
     `SELECT string_agg(datname, ' ' ORDER BY datname) FROM pg_database ` + `WHERE datname !~ '^(postgres|template.)$'`;
 
-  test('a renamed database has only its new name, and connection strings use that name', async () => {
+  test('a renamed database has only its new name, and connection strings use that name', scaled(), async () => {
     const main = await connectionString('main');
     await platform.psql('CREATE TABLE orders AS SELECT 1 AS id', main);
     const earlier = await moment(main);
@@ -72,7 +73,7 @@ describe('the platform follows changes that SQL makes to databases and roles', (
     assert.equal(await platform.psql(databases, before), 'stratadb');
   });
 
-  test('a dropped database is not recreated, but exists in a branch from before the drop', async () => {
+  test('a dropped database is not recreated, but exists in a branch from before the drop', slow(), async () => {
     const uri = await newBranch('dropping');
     const other = withDatabase(uri, 'other');
     await platform.psql('CREATE TABLE kept AS SELECT 2 AS id', other);
@@ -88,7 +89,7 @@ describe('the platform follows changes that SQL makes to databases and roles', (
     assert.equal(await platform.psql('SELECT id FROM orders', restored), '1');
   });
 
-  test('databases created with SQL get connection strings only if they allow connections', async () => {
+  test('databases created with SQL get connection strings only if they allow connections', slow(), async () => {
     const uri = await newBranch('many');
     await platform.psql(`CREATE DATABASE "it's ""quoted"""`, uri);
     await platform.psql('CREATE DATABASE closed ALLOW_CONNECTIONS false', uri);
@@ -130,7 +131,7 @@ describe('the platform follows changes that SQL makes to databases and roles', (
     assert(!platform.logs().includes('only I know'));
   });
 
-  test('after an owner changes, connection strings use a role whose password is known', async () => {
+  test('after an owner changes, connection strings use a role whose password is known', slow(), async () => {
     const uri = await newBranch('owners');
     await platform.psql(`CREATE ROLE "New Boss" LOGIN PASSWORD 'boss'; GRANT "New Boss" TO stratadb_owner`, uri);
     await platform.psql('ALTER DATABASE "My Shop" OWNER TO "New Boss"', uri);

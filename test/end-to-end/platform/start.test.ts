@@ -16,6 +16,7 @@ import { freePort } from '../../../src/base/net/free-port.ts';
 import { packageVersion } from '../../../src/base/process/package-version.ts';
 import { stagedByGit } from '../../clients/git.ts';
 import { noGit, noPsql } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { type CommandResult, runCommand } from '../../harness/cli.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
@@ -282,7 +283,7 @@ describe('strata start explains why it cannot start', () => {
 
   test(
     'the platform starts below a directory that only root may enter',
-    { skip: process.geteuid?.() !== 0 && 'only root can make one' },
+    slow(process.geteuid?.() !== 0 && 'only root can make one'),
     async () => {
       const closed = mkdtempSync(join(tmpdir(), 'strata-closed-'));
       chmodSync(closed, 0o700);

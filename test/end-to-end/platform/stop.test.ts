@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { existsSync, readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
+import { slow } from '../../extent.ts';
 import { QUORUM, TestPlatform } from '../../harness/platform.ts';
 
 let platform: TestPlatform;
@@ -34,7 +35,7 @@ test('the platform stops cleanly when its services also receive termination sign
   assert.equal(await platform.psql('SELECT count(*) FROM t'), '1000');
 });
 
-test('shutdown without a quorum reports its wait, still finishes, and loses no commit', async () => {
+test('shutdown without a quorum reports its wait, still finishes, and loses no commit', slow(), async () => {
   await platform.psql('CREATE TABLE late AS TABLE t');
   const held = platform.descendants().filter(({ command }) => /main\.[jt]s safekeeper [23]$/.test(command));
   for (const { pid } of held) process.kill(pid, 'SIGSTOP');

@@ -10,6 +10,7 @@ import type { Branch, BranchCreated } from '../../../src/api/v2/branches.ts';
 import type { Endpoint } from '../../../src/api/v2/endpoints.ts';
 import { ROUTES } from '../../../src/api/v2/routes.ts';
 import { connectStrata } from '../../../src/library/strata.ts';
+import { scaled, slow } from '../../extent.ts';
 import { executable } from '../../harness/cli.ts';
 import { REPOSITORY, shellBlocks } from '../../harness/shell-blocks.ts';
 import { cli, type Deployment, send, startDeployment } from './deployment.ts';
@@ -64,7 +65,7 @@ async function asAdmin<T>(method: string, path: string, body?: unknown): Promise
   return JSON.parse((await send(platform, platform.apiKey, method, path, body)).text) as T;
 }
 
-test('a team follows the guide, and a reviewed change reaches production', async () => {
+test('a team follows the guide, and a reviewed change reaches production', scaled(), async () => {
   const printed = await runAs('admin', block('Set up the team'));
   const [marias, adas] = printed.match(/http\S+#invitation=\S+/g)!;
   sandboxKey = /^strata_\S+$/m.exec(printed)![0];
@@ -89,7 +90,7 @@ test('a team follows the guide, and a reviewed change reaches production', async
   assert.match(await runAs('ci', block('Use the sandbox key in CI')), /^postgresql:/m);
 });
 
-test('the test library builds and reuses a template with a sandbox key', async () => {
+test('the test library builds and reuses a template with a sandbox key', slow(), async () => {
   let setupCount = 0;
   const setup = async (url: string) => void (await platform.psql(`CREATE TABLE seed AS SELECT ${++setupCount}`, url));
   const seeds: string[] = [];
@@ -116,96 +117,100 @@ test('each command that the guide lists as denied fails for a developer and for 
   }
 });
 
-test('no route, SQL function or log shows the rows or passwords of a restricted branch to development', async () => {
-  const { projects } = await asAdmin<{ projects: { id: string }[] }>('GET', '/projects');
-  const at = `/projects/${projects[0]!.id}`;
-  // Give production a child without its live rows, a snapshot, and a logged error that quotes a row.
-  const lsn = await platform.psql('DELETE FROM orders; SELECT pg_current_wal_flush_lsn()');
-  await cli(platform, 'branches', 'create', 'scrubbed', '--no-endpoint', '--open');
-  await platform.psql(`INSERT INTO orders VALUES (3, '${MARKER}-later')`);
-  await assert.rejects(platform.psql(`INSERT INTO orders VALUES (4, '${MARKER}-later')`), /duplicate key/);
-  await cli(platform, 'snapshots', 'create');
-  const { snapshots } = await asAdmin<{ snapshots: { id: string }[] }>('GET', `${at}/snapshots`);
-  const { branches } = await asAdmin<{ branches: Branch[] }>('GET', `${at}/branches`);
-  const { endpoints } = await asAdmin<{ endpoints: Endpoint[] }>('GET', `${at}/endpoints`);
-  const [main, scrubbed] = ['main', 'scrubbed'].map((name) => branches.find((each) => each.name === name)!);
-  const endpoint = endpoints.find((each) => each.branch_id === main!.id)!.id;
-  const secrets = [MARKER, new URL(platform.connectionString).password];
-  const assertClean = (text: string, label: string) => {
-    for (const secret of secrets) assert(!text.includes(secret), `${label} shows ${secret}: ${text.slice(0, 2000)}`);
-  };
+test(
+  'no route, SQL function or log shows the rows or passwords of a restricted branch to development',
+  slow(),
+  async () => {
+    const { projects } = await asAdmin<{ projects: { id: string }[] }>('GET', '/projects');
+    const at = `/projects/${projects[0]!.id}`;
+    // Give production a child without its live rows, a snapshot, and a logged error that quotes a row.
+    const lsn = await platform.psql('DELETE FROM orders; SELECT pg_current_wal_flush_lsn()');
+    await cli(platform, 'branches', 'create', 'scrubbed', '--no-endpoint', '--open');
+    await platform.psql(`INSERT INTO orders VALUES (3, '${MARKER}-later')`);
+    await assert.rejects(platform.psql(`INSERT INTO orders VALUES (4, '${MARKER}-later')`), /duplicate key/);
+    await cli(platform, 'snapshots', 'create');
+    const { snapshots } = await asAdmin<{ snapshots: { id: string }[] }>('GET', `${at}/snapshots`);
+    const { branches } = await asAdmin<{ branches: Branch[] }>('GET', `${at}/branches`);
+    const { endpoints } = await asAdmin<{ endpoints: Endpoint[] }>('GET', `${at}/endpoints`);
+    const [main, scrubbed] = ['main', 'scrubbed'].map((name) => branches.find((each) => each.name === name)!);
+    const endpoint = endpoints.find((each) => each.branch_id === main!.id)!.id;
+    const secrets = [MARKER, new URL(platform.connectionString).password];
+    const assertClean = (text: string, label: string) => {
+      for (const secret of secrets) assert(!text.includes(secret), `${label} shows ${secret}: ${text.slice(0, 2000)}`);
+    };
 
-  const newKey = async (fields: object) =>
-    (await asAdmin<{ key: string }>('POST', '/api_keys', { key_name: 'job', ...fields })).key;
-  const project_id = projects[0]!.id;
-  const keys = {
-    developer: (JSON.parse(readFileSync(join(directory, 'ada/strata/login.json'), 'utf8')) as { key: string }).key,
-    sandbox: await newKey({ project_id, sandbox: { branch_id: scrubbed!.id } }),
-    project: await newKey({ project_id }),
-  };
-  for (const [who, key] of Object.entries(keys)) {
-    const body = { branch: { parent_id: scrubbed!.id }, endpoints: [{ type: 'read_write' }] };
-    const created = await send(platform, key, 'POST', `${at}/branches`, body);
-    assertClean(created.text, `the new branch of the ${who} key`);
-    const own = JSON.parse(created.text) as BranchCreated;
+    const newKey = async (fields: object) =>
+      (await asAdmin<{ key: string }>('POST', '/api_keys', { key_name: 'job', ...fields })).key;
+    const project_id = projects[0]!.id;
+    const keys = {
+      developer: (JSON.parse(readFileSync(join(directory, 'ada/strata/login.json'), 'utf8')) as { key: string }).key,
+      sandbox: await newKey({ project_id, sandbox: { branch_id: scrubbed!.id } }),
+      project: await newKey({ project_id }),
+    };
+    for (const [who, key] of Object.entries(keys)) {
+      const body = { branch: { parent_id: scrubbed!.id }, endpoints: [{ type: 'read_write' }] };
+      const created = await send(platform, key, 'POST', `${at}/branches`, body);
+      assertClean(created.text, `the new branch of the ${who} key`);
+      const own = JSON.parse(created.text) as BranchCreated;
 
-    // Every route, with production in its path, and then with production or its history in the other parameters.
-    const ofMain = { branch_id: main!.id, base_branch_id: main!.id, compare_to: main!.id, endpoint_id: endpoint };
-    const ofHistory = { lsn: earlierLsn, base_lsn: lsn };
-    for (const name of Object.keys(ROUTES).filter((each) => each !== 'GET /events')) {
-      const [method, path] = name.split(' ') as [string, string];
-      const readsBranches = /\/(compare_\w+|schema|changes|restore|merge|branches)$/.test(path);
-      for (const [branch, others] of [
-        [main!.id, ofMain],
-        ...(readsBranches ? [[own.branch.id, ofMain] as const, [own.branch.id, ofHistory] as const] : []),
-      ] as const) {
-        const values: Record<string, string> = {
-          ...{ project: project_id, branch, endpoint, log: endpoint, timeline: main!.timeline_id },
-          ...{ snapshot: snapshots[0]!.id, role: 'stratadb_owner', database: 'stratadb' },
-          organization: 'org-strata',
-        };
-        const filled = path.replaceAll(
-          /:(\w+)/g,
-          (_all, field: string) => values[field] ?? (field === 'key' ? '999' : '1'),
-        );
-        const names = { db_name: 'stratadb', database_name: 'stratadb', role_name: 'stratadb_owner', rows: '10' };
-        const query = method === 'GET' ? `?${new URLSearchParams({ ...names, ...others }).toString()}` : '';
-        const source = others === ofMain ? { id: main!.id } : { id: own.branch.id, lsn: earlierLsn };
-        const bodies: Record<string, object> = {
-          branches: { branch: { parent_id: source.id, parent_lsn: source.lsn }, endpoints: [{ type: 'read_write' }] },
-          restore: { source_branch_id: source.id, source_lsn: source.lsn },
-          merge: { merge: { source_branch_id: branch === main!.id ? own.branch.id : main!.id, rows: 10 } },
-          endpoints: { endpoint: { branch_id: main!.id, type: 'read_only' } },
-        };
-        const sent = method === 'GET' ? undefined : (bodies[path.split('/').at(-1)!] ?? {});
-        const { status, text } = await send(platform, key, method, filled + query, sent);
-        assertClean(text, `${name} with the ${who} key`);
-        // Creating a sign-in link may succeed, because the link grants only the caller's own privileges.
-        assert(
-          method === 'GET' || status >= 400 || path === '/console/links',
-          `${name} with the ${who} key succeeded: ${text}`,
-        );
-        assert(status < 500 || status === 501, `${name} with the ${who} key: ${text}`);
+      // Every route, with production in its path, and then with production or its history in the other parameters.
+      const ofMain = { branch_id: main!.id, base_branch_id: main!.id, compare_to: main!.id, endpoint_id: endpoint };
+      const ofHistory = { lsn: earlierLsn, base_lsn: lsn };
+      for (const name of Object.keys(ROUTES).filter((each) => each !== 'GET /events')) {
+        const [method, path] = name.split(' ') as [string, string];
+        const readsBranches = /\/(compare_\w+|schema|changes|restore|merge|branches)$/.test(path);
+        for (const [branch, others] of [
+          [main!.id, ofMain],
+          ...(readsBranches ? [[own.branch.id, ofMain] as const, [own.branch.id, ofHistory] as const] : []),
+        ] as const) {
+          const values: Record<string, string> = {
+            ...{ project: project_id, branch, endpoint, log: endpoint, timeline: main!.timeline_id },
+            ...{ snapshot: snapshots[0]!.id, role: 'stratadb_owner', database: 'stratadb' },
+            organization: 'org-strata',
+          };
+          const filled = path.replaceAll(
+            /:(\w+)/g,
+            (_all, field: string) => values[field] ?? (field === 'key' ? '999' : '1'),
+          );
+          const names = { db_name: 'stratadb', database_name: 'stratadb', role_name: 'stratadb_owner', rows: '10' };
+          const query = method === 'GET' ? `?${new URLSearchParams({ ...names, ...others }).toString()}` : '';
+          const source = others === ofMain ? { id: main!.id } : { id: own.branch.id, lsn: earlierLsn };
+          const bodies: Record<string, object> = {
+            branches: { branch: { parent_id: source.id, parent_lsn: source.lsn }, endpoints: [{ type: 'read_write' }] },
+            restore: { source_branch_id: source.id, source_lsn: source.lsn },
+            merge: { merge: { source_branch_id: branch === main!.id ? own.branch.id : main!.id, rows: 10 } },
+            endpoints: { endpoint: { branch_id: main!.id, type: 'read_only' } },
+          };
+          const sent = method === 'GET' ? undefined : (bodies[path.split('/').at(-1)!] ?? {});
+          const { status, text } = await send(platform, key, method, filled + query, sent);
+          assertClean(text, `${name} with the ${who} key`);
+          // Creating a sign-in link may succeed, because the link grants only the caller's own privileges.
+          assert(
+            method === 'GET' || status >= 400 || path === '/console/links',
+            `${name} with the ${who} key succeeded: ${text}`,
+          );
+          assert(status < 500 || status === 501, `${name} with the ${who} key: ${text}`);
+        }
       }
-    }
 
-    const uri = own.connection_uris![0]!.connection_uri;
-    assertClean(await platform.psql('TABLE orders; TABLE pg_user_mappings; TABLE pg_stats', uri), `${who}'s branch`);
-    for (const call of [
-      "branch_diff_rows('main', 'public.orders', base => 'scrubbed')",
-      "branch_diff_rows('scrubbed', 'public.orders', base => 'main')",
-      "branch_diff(base => 'main')",
-    ]) {
-      const denied = who === 'sandbox' ? /"main" does not exist/ : /main is restricted/;
-      await assert.rejects(platform.psql(`SELECT * FROM neon_local_pg.${call}`, uri), denied);
+      const uri = own.connection_uris![0]!.connection_uri;
+      assertClean(await platform.psql('TABLE orders; TABLE pg_user_mappings; TABLE pg_stats', uri), `${who}'s branch`);
+      for (const call of [
+        "branch_diff_rows('main', 'public.orders', base => 'scrubbed')",
+        "branch_diff_rows('scrubbed', 'public.orders', base => 'main')",
+        "branch_diff(base => 'main')",
+      ]) {
+        const denied = who === 'sandbox' ? /"main" does not exist/ : /main is restricted/;
+        await assert.rejects(platform.psql(`SELECT * FROM neon_local_pg.${call}`, uri), denied);
+      }
+      const schemaDiff = "SELECT * FROM neon_local_pg.branch_diff_schema(base => 'main')";
+      assertClean(await platform.psql(schemaDiff, uri).catch(String), `a schema diff on ${who}'s branch`);
+      const past = new URL(uri);
+      past.searchParams.set('options', `endpoint=${own.endpoints[0]!.id} neon_lsn:${earlierLsn}`);
+      await assert.rejects(platform.psql('TABLE orders', past.href.replaceAll('+', '%20')), /restricted/);
+      const production = Object.assign(new URL(platform.connectionString), { password: new URL(uri).password });
+      await assert.rejects(platform.psql('SELECT 1', production.href), /password authentication failed/);
     }
-    const schemaDiff = "SELECT * FROM neon_local_pg.branch_diff_schema(base => 'main')";
-    assertClean(await platform.psql(schemaDiff, uri).catch(String), `a schema diff on ${who}'s branch`);
-    const past = new URL(uri);
-    past.searchParams.set('options', `endpoint=${own.endpoints[0]!.id} neon_lsn:${earlierLsn}`);
-    await assert.rejects(platform.psql('TABLE orders', past.href.replaceAll('+', '%20')), /restricted/);
-    const production = Object.assign(new URL(platform.connectionString), { password: new URL(uri).password });
-    await assert.rejects(platform.psql('SELECT 1', production.href), /password authentication failed/);
-  }
-  assert.equal(await platform.psql('SELECT card FROM orders'), `${MARKER}-later`);
-});
+    assert.equal(await platform.psql('SELECT card FROM orders'), `${MARKER}-later`);
+  },
+);

@@ -61,7 +61,7 @@ after(async () => {
   rmSync(directory, { recursive: true, force: true });
 });
 
-test('a dump has each cross-shard commit entirely or not at all, and restores into Postgres', async () => {
+test('a dump has each cross-shard commit entirely or not at all, and restores into Postgres', scaled(), async () => {
   const file = join(directory, 'dump.sql');
   const promised = await whileWriting(() => platform.cli(['dump', '--file', file, '--', '--no-owner', '--no-acl']));
   assert.doesNotMatch(readFileSync(file, 'utf8'), /strata/);
@@ -80,7 +80,7 @@ test('a dump has each cross-shard commit entirely or not at all, and restores in
   }
 });
 
-test('after a dump is imported and split again, sequences repeat no ID', async (context) => {
+test('after a dump is imported and split again, sequences repeat no ID', slow(), async (context) => {
   await platform.cli(['import', '--from', join(directory, 'dump.sql'), '--name', 'again']);
   context.after(() => platform.cli(['projects', 'delete', '--now', '--yes', 'again']));
   const project = ['--project', 'again'];

@@ -6,6 +6,7 @@ import { dirname, join } from 'node:path';
 import { after, afterEach, before, describe, test } from 'node:test';
 import type { Browser, Locator, Page } from 'playwright-core';
 import { noChromium } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import {
   assertReadable,
@@ -16,7 +17,7 @@ import {
   visitPage,
 } from '../platform/console-browser.ts';
 
-describe('the console shows and manages the shards of a branch', { skip: noChromium }, () => {
+describe('the console shows and manages the shards of a branch', slow(noChromium), () => {
   let platform: TestPlatform;
   let browser: Browser;
   let page: Page;

@@ -6,10 +6,11 @@ import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { BranchCreated, HistoryPoint } from '../../../src/api/v2/branches.ts';
+import type { RowDifference } from '../../../src/api/v2/diffs.ts';
 import type { ProjectList } from '../../../src/api/v2/projects.ts';
 import type { ShardList } from '../../../src/api/v2/shards.ts';
 import type { SnapshotCreated, SnapshotRestored } from '../../../src/api/v2/snapshots.ts';
-import { rounds, scaled } from '../../extent.ts';
+import { rounds, scaled, slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 const TENANTS = Array.from({ length: 12 }, (_, index) => index + 1);
@@ -108,6 +109,19 @@ test('a child branch copies all shards, and keeps its writes through delete and 
   await api('DELETE', `${project}/branches/${id}?hard_delete=true`);
 });
 
+test('time travel and a row diff cover all shards', async () => {
+  const id = await createBranch();
+  const uri = await uriOf(id);
+  await addOrders(uri, 'x');
+  const time = await mark();
+  await addOrders(uri, 'y');
+  assert.equal(await notesOf((await platform.cli(['connection-string', id, '--at', time])).stdout.trim()), 'ax');
+  const { databases } = await api<RowDifference>('GET', `${project}/branches/${id}/compare_rows`);
+  const changes = databases[0]!.tables.map((table) => [table.name, table.inserted_rows]);
+  assert.deepEqual(changes, [['orders', 2 * TENANTS.length]]);
+  await api('DELETE', `${project}/branches/${id}?hard_delete=true`);
+});
+
 test('a branch has each reference table write and each DDL on all shards or on none', scaled(), async () => {
   const client = await platform.connect(mainUri);
   let isDone = false;
@@ -192,7 +206,7 @@ test('a snapshot of all shards survives a crash, and can replace its branch', as
   assert.equal(await notesOf(mainUri), `${retained}y`);
 });
 
-test('a sharded branch allows a schema-only copy, but no export and no branch at an LSN', async () => {
+test('a sharded branch allows a schema-only copy, but no export and no branch at an LSN', slow(), async () => {
   const rejects = (...args: string[]) => assert.rejects(platform.cli(args), /because it is (or was )?sharded/);
   await rejects('export', '--pgdata', `${platform.dataDir}/exported`);
   await rejects('branches', 'create', '--name', 'past', '--at', '0/1A00000');

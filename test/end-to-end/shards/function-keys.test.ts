@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { copyIn } from '../../clients/copy-in.ts';
+import { slowIf } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 /**
@@ -122,7 +123,9 @@ before(async () => {
 after(() => platform.destroy());
 
 for (const layout of ['one shard', 'two shards']) {
-  test(`${layout}: a trigger's queries must use the same shard key as the firing statement`, async () => {
+  // In the default suite, guards.test.ts has the cases of one shard.
+  const extent = slowIf(layout === 'one shard');
+  test(`${layout}: a trigger's queries must use the same shard key as the firing statement`, extent, async () => {
     if (layout === 'two shards') await platform.cli(['shards', 'split']);
     for (const key of KEYS) {
       const insert = (inTrigger: string) => sql(`INSERT INTO notes VALUES (${key})`, inTrigger);
@@ -135,7 +138,7 @@ for (const layout of ['one shard', 'two shards']) {
     }
   });
 
-  test(`${layout}: a function's shard key is checked at each call, even with a cached plan`, async () => {
+  test(`${layout}: a function's shard key is checked at each call, even with a cached plan`, extent, async () => {
     for (const key of KEYS) {
       for (const call of ['cached', 'scalar', 'inlined']) {
         const read = (wanted: number) => sql(`SELECT f FROM accounts, ${call}(${wanted}) f WHERE k = ${key}`);
@@ -149,13 +152,17 @@ for (const layout of ['one shard', 'two shards']) {
     }
   });
 
-  test(`${layout}: without ID columns, a function can call setval and see an earlier statement's currval`, async () => {
-    const insert = (inTrigger: string) => `SET LOCAL test.sql = $q$${inTrigger}$q$; INSERT INTO notes VALUES (1)`;
-    await sql(`BEGIN; SET LOCAL strata.require_key = off;
+  test(
+    `${layout}: without ID columns, a function can call setval and see an earlier statement's currval`,
+    extent,
+    async () => {
+      const insert = (inTrigger: string) => `SET LOCAL test.sql = $q$${inTrigger}$q$; INSERT INTO notes VALUES (1)`;
+      await sql(`BEGIN; SET LOCAL strata.require_key = off;
       ${insert("SELECT setval('numbers', 7)")}; ${insert("SELECT currval('numbers')")}`);
-  });
+    },
+  );
 
-  test(`${layout}: a row trigger's queries must use the shard key of the triggering row`, async () => {
+  test(`${layout}: a row trigger's queries must use the shard key of the triggering row`, extent, async () => {
     for (const key of KEYS) {
       for (const [name, fire] of Object.entries(FOR_SEVERAL_KEYS)) {
         await fire(key, 'INSERT INTO events SELECT k FROM accounts WHERE k = $1.k');
@@ -172,7 +179,7 @@ for (const layout of ['one shard', 'two shards']) {
     }
   });
 
-  test(`${layout}: an all-shard statement trigger can read only its transition tables`, async () => {
+  test(`${layout}: an all-shard statement trigger can read only its transition tables`, extent, async () => {
     for (const [code, statement] of [
       ['ST-S002', 'INSERT INTO events VALUES (6)'],
       ['ST-S001', 'SELECT count(*) FROM accounts'],

@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { bucketOf } from '../../../src/sharding/buckets.ts';
+import { slow } from '../../extent.ts';
 import { COPY_DONE, copyData, query } from '../pool/client-messages.ts';
 import { TwinDatabases } from './twin-databases.ts';
 
@@ -180,7 +181,7 @@ test('nothing can make the sequence of an ID repeat its values while the table h
   await rejects(inTrigger(HOME, "SELECT setval('projects_id_seq', 1)"), /ST-S014/);
 });
 
-test('a unique index on an ID can be added to an empty table, or if the ID already has one', async () => {
+test('a unique index on an ID can be added to an empty table, or if the ID already has one', slow(), async () => {
   await sql('CREATE TABLE notes (k int NOT NULL, id bigserial, n int)');
   for (const key of [HOME, AWAY]) await sql(`INSERT INTO notes VALUES (${key}, 1)`);
   await rejects('ALTER TABLE notes ADD PRIMARY KEY (id)', /ST-S015: column id .* while the table has rows/);
@@ -201,38 +202,46 @@ test('a unique index on an ID can be added to an empty table, or if the ID alrea
   await rejects('CREATE TABLE u (k int NOT NULL, task bigint REFERENCES tasks UNIQUE NULLS NOT DISTINCT)', /ST-S015/);
 });
 
-test('adding a foreign key without the shard key validates the existing rows, even with NOT VALID', async () => {
-  await sql('CREATE TABLE links (k int NOT NULL, task bigint)');
-  const add = 'ALTER TABLE links ADD FOREIGN KEY (task) REFERENCES tasks';
-  for (const [key, other] of PAIRS)
-    await rejects(
-      `INSERT INTO links VALUES (${key}, ${other}); ${add} NOT VALID`,
-      /ST-S015: foreign key links_task_fkey/,
-    );
-  await sql(`INSERT INTO links VALUES (${AWAY}, ${AWAY}), (${AWAY}, NULL)`);
-  await rejects(`BEGIN ISOLATION LEVEL REPEATABLE READ; ${add}`, /use READ COMMITTED/);
-  await sql(`${add}; ALTER TABLE links ADD UNIQUE (task)`);
-  await rejects(`ALTER TABLE links ALTER task TYPE bigint USING task - ${AWAY} + ${ALSO_AWAY}`, /ST-S015/);
-  await sql(`BEGIN; ALTER TABLE tasks RENAME TO "It's $$"; ALTER TABLE "It's $$" RENAME id TO "%s";
+test(
+  'adding a foreign key without the shard key validates the existing rows, even with NOT VALID',
+  slow(),
+  async () => {
+    await sql('CREATE TABLE links (k int NOT NULL, task bigint)');
+    const add = 'ALTER TABLE links ADD FOREIGN KEY (task) REFERENCES tasks';
+    for (const [key, other] of PAIRS)
+      await rejects(
+        `INSERT INTO links VALUES (${key}, ${other}); ${add} NOT VALID`,
+        /ST-S015: foreign key links_task_fkey/,
+      );
+    await sql(`INSERT INTO links VALUES (${AWAY}, ${AWAY}), (${AWAY}, NULL)`);
+    await rejects(`BEGIN ISOLATION LEVEL REPEATABLE READ; ${add}`, /use READ COMMITTED/);
+    await sql(`${add}; ALTER TABLE links ADD UNIQUE (task)`);
+    await rejects(`ALTER TABLE links ALTER task TYPE bigint USING task - ${AWAY} + ${ALSO_AWAY}`, /ST-S015/);
+    await sql(`BEGIN; ALTER TABLE tasks RENAME TO "It's $$"; ALTER TABLE "It's $$" RENAME id TO "%s";
     INSERT INTO links VALUES (${HOME}, ${HOME}); ROLLBACK`);
-  await sql('DROP TABLE links');
-});
+    await sql('DROP TABLE links');
+  },
+);
 
-test('IDs stay unique and foreign keys cascade after another split, and after all splits are undone', async () => {
-  for (const [round, shardCount] of [3, 1].entries()) {
-    await twins.resize(shardCount);
-    await compare(
-      ANY_KEYS,
-      `INSERT INTO projects (k, name) SELECT k, 'round ${round}' FROM generate_series(1, 9) k`,
-      `INSERT INTO tasks (k, project_id, title) SELECT k, id, name FROM projects WHERE name = 'round ${round}'`,
-      `DELETE FROM projects WHERE id = ${[ALSO_AWAY, ALSO_HOME][round]}`,
-      ...['projects', 'tasks'].map((table) => `SELECT count(*), count(DISTINCT id) FROM ${table}`),
-      'SELECT t.k, title, name FROM tasks t LEFT JOIN projects p ON p.id = project_id ORDER BY 1, 2, 3',
-      'TABLE events ORDER BY id, day',
-    );
-    await rejects(`INSERT INTO projects VALUES (${ALSO_AWAY}, ${HOME}) ON CONFLICT DO NOTHING`, /ST-S019/);
-  }
-  assert.doesNotMatch((await twins.platform.cli(['dump', '--', '--schema-only'])).stdout, /strata_(?:guard|shards)/);
-  await twins.platform.cli(['shards', 'remove']);
-  assert.equal(await twins.platform.psql('INSERT INTO projects VALUES (500, 1) RETURNING id'), '500');
-});
+test(
+  'IDs stay unique and foreign keys cascade after another split, and after all splits are undone',
+  slow(),
+  async () => {
+    for (const [round, shardCount] of [3, 1].entries()) {
+      await twins.resize(shardCount);
+      await compare(
+        ANY_KEYS,
+        `INSERT INTO projects (k, name) SELECT k, 'round ${round}' FROM generate_series(1, 9) k`,
+        `INSERT INTO tasks (k, project_id, title) SELECT k, id, name FROM projects WHERE name = 'round ${round}'`,
+        `DELETE FROM projects WHERE id = ${[ALSO_AWAY, ALSO_HOME][round]}`,
+        ...['projects', 'tasks'].map((table) => `SELECT count(*), count(DISTINCT id) FROM ${table}`),
+        'SELECT t.k, title, name FROM tasks t LEFT JOIN projects p ON p.id = project_id ORDER BY 1, 2, 3',
+        'TABLE events ORDER BY id, day',
+      );
+      await rejects(`INSERT INTO projects VALUES (${ALSO_AWAY}, ${HOME}) ON CONFLICT DO NOTHING`, /ST-S019/);
+    }
+    assert.doesNotMatch((await twins.platform.cli(['dump', '--', '--schema-only'])).stdout, /strata_(?:guard|shards)/);
+    await twins.platform.cli(['shards', 'remove']);
+    assert.equal(await twins.platform.psql('INSERT INTO projects VALUES (500, 1) RETURNING id'), '500');
+  },
+);

@@ -188,7 +188,7 @@ describe('a sharded branch at its quotas', () => {
     assert.equal(await shop.sql('SELECT count(*) FROM totals WHERE tenant_id = 1'), '0');
   });
 
-  test('past the allowance of WAL, DROP fails too, and reads work', async () => {
+  test('past the allowance of WAL, DROP fails too, and reads work', slow(), async () => {
     const write = "SELECT count(nextval('counter')) FROM generate_series(1, 1400000)";
     await assert.rejects(shop.sql(write), FULL);
     await assert.rejects(shop.sql('DROP TABLE IF EXISTS nothing'), { ...FULL, hint: /restart its endpoint/ });

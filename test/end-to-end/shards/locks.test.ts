@@ -5,6 +5,7 @@ import { after, afterEach, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { bucketOf } from '../../../src/sharding/buckets.ts';
 import { copyIn } from '../../clients/copy-in.ts';
+import { slow } from '../../extent.ts';
 import { add, attempt, balance, LockClients, outcome, run } from './lock-clients.ts';
 import { ThreeShards } from './paused-commit.ts';
 
@@ -68,7 +69,7 @@ describe('a client that can know of a commit sees all its writes, on every shard
     assert.equal(await outcome(reader, balance(key)), await outcome(writer, balance(key)));
   });
 
-  test('increments under one lock are not lost', async () => {
+  test('increments under one lock are not lost', slow(), async () => {
     const [home, key, third] = db.keys;
     const start = Number(await db.shop.sql(balance(key)));
     const increment = async (lock: string): Promise<void> => {
@@ -188,7 +189,7 @@ describe('each deadlock across shards ends with one victim, whose locks are rele
     assert.deepEqual(await Promise.all(outcomes), ['ok', 'ok']);
   });
 
-  test('the holder of a lock gets a connection although the waiters fill the pools', async () => {
+  test('the holder of a lock gets a connection although the waiters fill the pools', slow(), async () => {
     const [, key] = db.keys;
     const holder = await db.connect(`BEGIN; ${LOCK}`);
     const poolSize = Math.floor(0.6 * Number(await outcome(holder, 'SHOW max_connections')));
@@ -264,29 +265,33 @@ describe('a lock excludes the same sessions as in one Postgres, on whichever sha
     await db.untilWaiting(0);
   });
 
-  test('triggers and defaults take advisory locks in COPY, in writes without a key and at the commit', async () => {
-    const client = await db.connect(`
+  test(
+    'triggers and defaults take advisory locks in COPY, in writes without a key and at the commit',
+    slow(),
+    async () => {
+      const client = await db.connect(`
     CREATE TABLE marks (tenant_id bigint NOT NULL, note text, got boolean DEFAULT pg_try_advisory_xact_lock(0));
     CREATE FUNCTION mark() RETURNS trigger LANGUAGE plpgsql AS $$
       BEGIN PERFORM pg_advisory_xact_lock(NEW.tenant_id); RETURN NEW; EXCEPTION WHEN division_by_zero THEN END $$;
     CALL strata_shards.declare('function', 'mark');
     CREATE TRIGGER mark BEFORE INSERT OR UPDATE ON marks FOR EACH ROW EXECUTE FUNCTION mark();
     CREATE CONSTRAINT TRIGGER later AFTER INSERT ON totals INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION mark()`);
-    const holder = await db.connect('SELECT pg_advisory_lock(0)');
-    const rows = Array.from({ length: 60 }, (_, index) => `${db.keys[index % 3]}\t${'x'.repeat(50_000)}\n`);
-    for (const write of [
-      () => copyIn(client, 'marks (tenant_id, note)', rows),
-      () => client.query('UPDATE marks SET note = NULL'),
-      () => client.query(`INSERT INTO marks (tenant_id) VALUES (${db.keys.join('), (')})`),
-      () => client.query(`INSERT INTO totals VALUES (${db.keys[2]})`),
-      () => client.query(`BEGIN; SAVEPOINT a; INSERT INTO totals VALUES (${db.keys[2]}); COMMIT`),
-      () => client.query(`INSERT INTO totals VALUES (${db.keys.join('), (')})`),
-    ]) {
-      await holder.query(`BEGIN; SELECT pg_advisory_xact_lock(${db.keys[2]})`);
-      await Promise.all([write(), db.untilWaiting(1).then(() => holder.query('COMMIT'))]);
-    }
-    assert.equal(await outcome(client, 'SELECT count(*) FROM marks WHERE NOT got'), '63');
-  });
+      const holder = await db.connect('SELECT pg_advisory_lock(0)');
+      const rows = Array.from({ length: 60 }, (_, index) => `${db.keys[index % 3]}\t${'x'.repeat(50_000)}\n`);
+      for (const write of [
+        () => copyIn(client, 'marks (tenant_id, note)', rows),
+        () => client.query('UPDATE marks SET note = NULL'),
+        () => client.query(`INSERT INTO marks (tenant_id) VALUES (${db.keys.join('), (')})`),
+        () => client.query(`INSERT INTO totals VALUES (${db.keys[2]})`),
+        () => client.query(`BEGIN; SAVEPOINT a; INSERT INTO totals VALUES (${db.keys[2]}); COMMIT`),
+        () => client.query(`INSERT INTO totals VALUES (${db.keys.join('), (')})`),
+      ]) {
+        await holder.query(`BEGIN; SELECT pg_advisory_xact_lock(${db.keys[2]})`);
+        await Promise.all([write(), db.untilWaiting(1).then(() => holder.query('COMMIT'))]);
+      }
+      assert.equal(await outcome(client, 'SELECT count(*) FROM marks WHERE NOT got'), '63');
+    },
+  );
 
   test('LOCK excludes the sessions of all shards, for each class of table and also in a function', async () => {
     const [holder, other] = [await db.connect(), await db.connect()];
@@ -359,7 +364,7 @@ describe('a lock excludes the same sessions as in one Postgres, on whichever sha
     }
   });
 
-  test('a shard is not split while a client has a lock on all shards', async () => {
+  test('a shard is not split while a client has a lock on all shards', slow(), async () => {
     const { shop } = db;
     const holder = await db.connect('BEGIN; TABLE plans FOR UPDATE; TABLE jobs');
     const path = `${shop.projectPath}/branches/${shop.branchId}/shards/s1/split`;

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import type { BranchCreated } from '../../../src/api/v2/branches.ts';
 import type { MergeRequest, ReviewAnswer } from '../../../src/api/v2/merges.ts';
+import { slow } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { COLUMNS, conflictsOf, valueOnAll } from './merge-checks.ts';
 import { ShardedAccounts } from './sharded-accounts.ts';
@@ -34,40 +35,44 @@ before(async () => {
 });
 after(() => shop.destroy());
 
-test('a merge request reports a backfill on another shard, brings declarations, and rebuilds indexes', async () => {
-  const [devId, onDev] = await createBranch('dev');
-  await onDev(`CREATE TABLE countries (code text PRIMARY KEY); CALL strata_shards.declare('reference', 'countries');
+test(
+  'a merge request reports a backfill on another shard, brings declarations, and rebuilds indexes',
+  slow(),
+  async () => {
+    const [devId, onDev] = await createBranch('dev');
+    await onDev(`CREATE TABLE countries (code text PRIMARY KEY); CALL strata_shards.declare('reference', 'countries');
     CREATE OR REPLACE FUNCTION twice(int) RETURNS int LANGUAGE sql IMMUTABLE RETURN $1 * 2 + 1;
     ALTER TABLE accounts DROP digest; ALTER TABLE orders ADD gross int; DELETE FROM totals WHERE tenant_id = 6`);
-  await onDev('UPDATE orders SET gross = total + 1 WHERE tenant_id = 1');
-  const { body } = await shop.platform.api('POST', mergePath(), { merge: { source_branch_id: devId } });
-  assert.match(JSON.stringify(body), /cannot merge rows into branch main, .* --schema-only/);
+    await onDev('UPDATE orders SET gross = total + 1 WHERE tenant_id = 1');
+    const { body } = await shop.platform.api('POST', mergePath(), { merge: { source_branch_id: devId } });
+    assert.match(JSON.stringify(body), /cannot merge rows into branch main, .* --schema-only/);
 
-  const requests = `${shop.projectPath}/merge_requests`;
-  const created = await shop.api<{ merge_request: MergeRequest }>('POST', requests, {
-    merge_request: { title: 'Add countries', source_branch_id: devId, branch_id: shop.branchId },
-  });
-  const path = `${requests}/${created.merge_request.number}`;
-  const review = (merge: object) => shop.api<ReviewAnswer>('POST', `${path}/review`, { merge });
-  const first = await review({});
-  assert.match(conflictsOf(first), /^column: dropped in the source branch/m);
-  assert.match(conflictsOf(first), /^the source filled this new column .* directly on the target/m);
+    const requests = `${shop.projectPath}/merge_requests`;
+    const created = await shop.api<{ merge_request: MergeRequest }>('POST', requests, {
+      merge_request: { title: 'Add countries', source_branch_id: devId, branch_id: shop.branchId },
+    });
+    const path = `${requests}/${created.merge_request.number}`;
+    const review = (merge: object) => shop.api<ReviewAnswer>('POST', `${path}/review`, { merge });
+    const first = await review({});
+    assert.match(conflictsOf(first), /^column: dropped in the source branch/m);
+    assert.match(conflictsOf(first), /^the source filled this new column .* directly on the target/m);
 
-  await onMain('ALTER TABLE orders ADD gross int');
-  await onMain('UPDATE orders SET gross = total + 1');
-  const second = await review({});
-  assert.doesNotMatch(conflictsOf(second), /filled this new column/);
-  const resolve = Object.fromEntries(second.conflicts.map(({ id }) => [id, { take: 'theirs' }]));
-  const { review_id, notes } = await review({ resolve });
-  assert.match(notes.join('\n'), /^the target is sharded, so rows are not merged[^]*\npublic.totals: .* deleted\)/);
-  await shop.api('POST', `${path}/approve`, { review_id, confirm_unverified: true });
+    await onMain('ALTER TABLE orders ADD gross int');
+    await onMain('UPDATE orders SET gross = total + 1');
+    const second = await review({});
+    assert.doesNotMatch(conflictsOf(second), /filled this new column/);
+    const resolve = Object.fromEntries(second.conflicts.map(({ id }) => [id, { take: 'theirs' }]));
+    const { review_id, notes } = await review({ resolve });
+    assert.match(notes.join('\n'), /^the target is sharded, so rows are not merged[^]*\npublic.totals: .* deleted\)/);
+    await shop.api('POST', `${path}/approve`, { review_id, confirm_unverified: true });
 
-  await onMain(`INSERT INTO countries VALUES ('NZ')`);
-  assert.equal(await onAllShards('SELECT code FROM public.countries'), 'NZ');
-  assert.equal(await onAllShards(`SELECT count(*)::int FROM pg_attribute WHERE attname = 'digest'`), 0);
-  assert.equal(await onMain('SET enable_seqscan = off; SELECT count(*) FROM orders WHERE twice(total) = 41'), '2');
-  assert.equal(await onMain('SELECT count(*) FROM totals'), '24');
-});
+    await onMain(`INSERT INTO countries VALUES ('NZ')`);
+    assert.equal(await onAllShards('SELECT code FROM public.countries'), 'NZ');
+    assert.equal(await onAllShards(`SELECT count(*)::int FROM pg_attribute WHERE attname = 'digest'`), 0);
+    assert.equal(await onMain('SET enable_seqscan = off; SELECT count(*) FROM orders WHERE twice(total) = 41'), '2');
+    assert.equal(await onMain('SELECT count(*) FROM totals'), '24');
+  },
+);
 
 test('a crash before the home shard commits merges nothing, and a crash after that merges everything', async () => {
   const { platform } = shop;

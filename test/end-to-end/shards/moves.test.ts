@@ -110,7 +110,7 @@ test("undoing a shard split is aborted if it blocks a client's DDL", slow(), asy
   await ledger.verify();
 });
 
-test('undoing a shard split keeps the last version of a row that a trigger updated again', async () => {
+test('undoing a shard split keeps the last version of a row that a trigger updated again', slow(), async () => {
   const undo = `${await haveShards(2)}/undo`;
   await shop.sql(`
     CREATE TABLE drafts (tenant_id bigint NOT NULL, id int, version int, PRIMARY KEY (tenant_id, id));
@@ -143,7 +143,7 @@ test("a REPEATABLE READ transaction gets 40001 on rows that a split's undo has s
   await client.end();
 });
 
-test('a running read completes even if its shard is removed by undoing a split', async () => {
+test('a running read completes even if its shard is removed by undoing a split', slow(), async () => {
   const undo = `${await haveShards(2)}/undo`;
   const client = await shop.connect();
   const { stream } = client.connection;

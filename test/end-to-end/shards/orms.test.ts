@@ -3,15 +3,13 @@
  * schema that the ORM created. Each operation must succeed, and have the same result on both.
  */
 import assert from 'node:assert/strict';
-import { after, before, test } from 'node:test';
-import { isSlowRun, scaled, slow } from '../../extent.ts';
+import { after, before, describe, test } from 'node:test';
+import { slow } from '../../extent.ts';
 import { withoutVerification } from '../../harness/platform.ts';
 import { MODELS, type Outcomes, runTracker, SEEDED_ID_END, seedOf, type Tracker, TRACKERS } from './orms/tracker.ts';
 import { TwinDatabases } from './twin-databases.ts';
 
-/** The default suite has other applications on the ORMs other than Knex (applications.test.ts). */
-const isSlow = ({ name }: Tracker): boolean => name !== 'Knex';
-const installed = TRACKERS.filter((tracker) => !tracker.skip && (isSlowRun || !isSlow(tracker)));
+const installed = TRACKERS.filter((tracker) => !tracker.skip);
 let twins: TwinDatabases;
 
 const forTracker = ({ program }: Tracker, url: string): string =>
@@ -35,31 +33,32 @@ async function contents({ tableOf }: Tracker, url: string): Promise<string[]> {
   return lines.sort();
 }
 
-before(async () => {
-  twins = await TwinDatabases.start();
-  const { platform, oracleUrl } = twins;
-  const create = (tracker: Tracker): Promise<string>[] =>
-    [platform.connectionString, oracleUrl].map((url) => runTracker(tracker, forTracker(tracker, url), 'create'));
-  await Promise.all(installed.flatMap(create));
-  const classes = installed.map(
-    ({ tableOf, migrationTables }) =>
-      `--sharded ${tableOf('tenant')}=id --reference ${tableOf('plan')} --unsharded ${migrationTables}`,
-  );
-  await twins.shard(installed.map(seedOf).join(''), `--key tenant_id ${classes.join(' ')}`);
-  await twins.resize(isSlowRun ? 4 : 2);
-  for (const setting of ['scatter', 'multi_shard'])
-    await platform.psql(`ALTER DATABASE stratadb SET strata.${setting} = on`, twins.url);
-});
-after(() => twins.platform.destroy());
-
-for (const tracker of TRACKERS) {
-  const options = (isSlow(tracker) ? slow : scaled)(tracker.skip);
-  test(`${tracker.name} gets the results of an unsharded database`, options, async (t) => {
-    const [outcomes, expected] = await Promise.all([run(tracker, twins.url), run(tracker, twins.oracleUrl)]);
-    const rejected = Object.entries(outcomes).filter(([, { error }]) => error !== undefined);
-    t.diagnostic(`${rejected.length} of ${Object.keys(outcomes).length} operations are rejected`);
-    assert.deepEqual(rejected, []);
-    assert.deepEqual(outcomes, expected);
-    assert.deepEqual(await contents(tracker, twins.url), await contents(tracker, twins.oracleUrl));
+describe('ORMs on four shards', slow(), () => {
+  before(async () => {
+    twins = await TwinDatabases.start();
+    const { platform, oracleUrl } = twins;
+    const create = (tracker: Tracker): Promise<string>[] =>
+      [platform.connectionString, oracleUrl].map((url) => runTracker(tracker, forTracker(tracker, url), 'create'));
+    await Promise.all(installed.flatMap(create));
+    const classes = installed.map(
+      ({ tableOf, migrationTables }) =>
+        `--sharded ${tableOf('tenant')}=id --reference ${tableOf('plan')} --unsharded ${migrationTables}`,
+    );
+    await twins.shard(installed.map(seedOf).join(''), `--key tenant_id ${classes.join(' ')}`);
+    await twins.resize(4);
+    for (const setting of ['scatter', 'multi_shard'])
+      await platform.psql(`ALTER DATABASE stratadb SET strata.${setting} = on`, twins.url);
   });
-}
+  after(() => twins.platform.destroy());
+
+  for (const tracker of TRACKERS) {
+    test(`${tracker.name} gets the results of an unsharded database`, { skip: tracker.skip }, async (t) => {
+      const [outcomes, expected] = await Promise.all([run(tracker, twins.url), run(tracker, twins.oracleUrl)]);
+      const rejected = Object.entries(outcomes).filter(([, { error }]) => error !== undefined);
+      t.diagnostic(`${rejected.length} of ${Object.keys(outcomes).length} operations are rejected`);
+      assert.deepEqual(rejected, []);
+      assert.deepEqual(outcomes, expected);
+      assert.deepEqual(await contents(tracker, twins.url), await contents(tracker, twins.oracleUrl));
+    });
+  }
+});

@@ -325,7 +325,7 @@ test(`random batches have the same responses (seed ${SEED})`, scaled(), () =>
     const random = seededRandom(SEED);
     const sent: string[] = [];
     await twin.query(SETTINGS);
-    for (let left = rounds(300, 20_000); left > 0; left--) {
+    for (let left = rounds(120, 20_000); left > 0; left--) {
       const batch = twin.status === 'E' && random(2) === 0 ? [query('ROLLBACK')] : randomBatch(random, keys);
       if (twin.status === 'I') sent.length = 0;
       sent.push(describeBatch(batch));

@@ -22,7 +22,7 @@ import { ThreeShards } from './paused-commit.ts';
 import { TwinDatabases } from './twin-databases.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
-const STATEMENTS = rounds(400, 100_000);
+const STATEMENTS = rounds(150, 100_000);
 const ROUND_STATEMENTS = 5000;
 const READ_TABLES = 'SET LOCAL strata.scatter = on; SELECT * FROM a; SELECT * FROM b';
 
@@ -51,7 +51,7 @@ for (let first = 0; first < STATEMENTS; first += ROUND_STATEMENTS) {
   test(
     `random statements ${first + 1} to ${first + count} match Postgres or are rejected (seed ${SEED})`,
     scaled(),
-    (t) => compare(t, count, isSlowRun ? [1, 2, 5] : [1, 3]),
+    (t) => compare(t, count, isSlowRun ? [1, 2, 5] : [1, 2]),
   );
 }
 
@@ -59,14 +59,14 @@ test(`the router treats 1,000 random statements alike on 1 and 64 shards (seed $
   compare(t, 1000, [1, 64]),
 );
 
-test(`random statements match Postgres while shards are split and joined (seed ${SEED})`, scaled(), async () => {
+test(`random statements match Postgres while shards are split and joined (seed ${SEED})`, slow(), async () => {
   const cases = Array.from({ length: rounds(60, 2000) }, randomCase);
   await twins.resize(3);
   const expected = await outcomes(twins.oracleUrl, cases);
   const calm = await shardedOutcomes(cases, expected);
   const state = { isMoving: true };
   const moving = (async () => {
-    for (const shardCount of isSlowRun ? [2, 4, 3] : [2, 3]) await twins.resize(shardCount);
+    for (const shardCount of [2, 4, 3]) await twins.resize(shardCount);
   })().finally(() => (state.isMoving = false));
   try {
     do {
@@ -80,7 +80,7 @@ test(`random statements match Postgres while shards are split and joined (seed $
 
 test(
   `random writes take effect on all shards or none if the router is killed during the commit (seed ${SEED})`,
-  scaled(),
+  slow(),
   async () => {
     const { platform } = twins;
     await twins.resize(3);

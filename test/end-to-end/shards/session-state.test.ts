@@ -7,7 +7,7 @@ import { once } from 'node:events';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client, QueryResult } from 'pg';
-import { rounds, scaled } from '../../extent.ts';
+import { rounds, slow } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { COPY_DONE, copyData, extended, query, SYNC } from '../pool/client-messages.ts';
 import { TwinDatabases } from './twin-databases.ts';
@@ -432,7 +432,7 @@ describe('the snapshots of statements with several steps, and the values between
     await attempt('SET TRANSACTION READ ONLY; TABLE copies', RESET);
   });
 
-  test('a write sees each transaction on all shards, and none without those that preceded it', scaled(), async () => {
+  test('a write sees each transaction on all shards, and none without those that preceded it', slow(), async () => {
     await using sweeper = await connect();
     await sweeper.query(`${RESET}; DELETE ${ORPHANS}`);
     const state = { isSweeping: true, hash: 100 };

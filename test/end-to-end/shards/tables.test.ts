@@ -4,6 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
+import { slow } from '../../extent.ts';
 import { COPY_DONE, copyData, query } from '../pool/client-messages.ts';
 import type { TwinSession } from '../pool/twin-session.ts';
 import { TwinDatabases } from './twin-databases.ts';
@@ -134,7 +135,7 @@ test('a scatter read is rejected only if a row security policy in effect could r
   );
 });
 
-test('a sharded dump has all rows of tables whose row security exempts the owner', async () => {
+test('a sharded dump has all rows of tables whose row security exempts the owner', slow(), async () => {
   const { stdout } = await twins.platform.cli(['dump']);
   for (const row of ['note 1', 'note 6', 'share 1', 'plan 1', 'job 1']) assert.equal(stdout.split(row).length, 2, row);
   assert.doesNotMatch(stdout, /strata_guard|strata_shards/);

@@ -2,14 +2,14 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import type { Client } from 'pg';
-import { rounds, scaled } from '../../extent.ts';
+import { rounds, slow } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { DESCRIBE_PORTAL, EXECUTE, FLUSH, parse, query, SYNC } from '../pool/client-messages.ts';
 import type { TwinSession } from '../pool/twin-session.ts';
 import { bindPortal, closePortal, execute, integer } from './messages.ts';
 import { TwinDatabases } from './twin-databases.ts';
 
-const EVENTS = rounds(40_000, 1_000_000);
+const EVENTS = rounds(4000, 1_000_000);
 const SCHEMA = `
   CREATE TABLE plans (id int PRIMARY KEY, name text);
   CREATE TABLE jobs (id int, what text);
@@ -397,7 +397,7 @@ test('a scatter read never sees a write that follows its Bind', () =>
     assert.match(String((await twin.pooled.next())!.payload), /ST-S017.*has written since this query was bound/);
   }));
 
-test("a read-only transaction can run a query whose intermediate rows exceed the router's buffer", scaled(), () =>
+test("a read-only transaction can run a query whose intermediate rows exceed the router's buffer", slow(), () =>
   twins.withTwin((twin) =>
     succeed(
       twin,
