@@ -138,7 +138,7 @@ export async function defaultBaseOf(
   const beginning = beginningOf(source);
   const branch = source.parent_id === null ? undefined : metadata.byId('branches', source.parent_id);
   if (branch === undefined || (changed.lsn ?? changed.timestamp) !== undefined) return beginning;
-  if (points.lastUpgrade(source)?.id !== points.lastUpgrade(branch)?.id) return beginning;
+  if (points.lineageOf(source) !== points.lineageOf(branch)) return beginning;
   const names = parts.catalog.databases(source.id).map(({ name }) => name);
   const bases = await Promise.all(names.map(async (name) => (await findBase(parts, { source, branch }, name)).base));
   const [base = beginning] = bases.toSorted((a, b) => parseLsn(a.lsn!) - parseLsn(b.lsn!));

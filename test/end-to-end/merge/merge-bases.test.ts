@@ -151,7 +151,7 @@ test('undoing a merge leaves the source unchanged, even after merges via a third
   await merge('working', { undo: true });
   await branches.run('between', 'DELETE FROM undone WHERE id = 1');
   await merge('working', { into: 'between' });
-  await branches.merge('working');
+  await branches.mergeAccepting('working');
   assert.deepEqual([await rowsOf('between', 'undone'), await rowsOf('main', 'undone')], ['(2)', '(1) (2)']);
   for (const each of ['working', 'between']) await branches.delete(each);
 });

@@ -62,7 +62,7 @@ test("an undone merge's changes stay in the source when the target is merged int
   await merge('main', '--into', 'again');
   await merge('again', '--undo');
   assert.equal(await platform.psql(shown, main), 'name 110\nmain');
-  await merge('main', '--into', 'again');
+  assert.match((await mergeAccepting('main', 'again')).accepted[0]!.message!, /^the merge base is older/);
   assert.equal(await platform.psql(shown, again), 'again\nmain');
   await merge('again');
   assert.equal(await platform.psql(shown, main), 'again\nmain');

@@ -59,7 +59,7 @@ export class Backfills {
     const { beforeTable, afterTable, table } = pair;
     for (const [at, side] of beforeTable === undefined ? [] : onlyIn.entries()) {
       if (inTarget[at] === undefined) continue;
-      if (side === 'ours') this.#ofTarget.set(at, undefined);
+      if (side === 'ours' && !beforeTable!.generated.includes(table.columns[at]!)) this.#ofTarget.set(at, undefined);
       const column = afterTable.columns.find(({ name }) => name === table.columns[at]);
       if (column === undefined || column.isBack === true) continue;
       // A default that computes a value for each row also does so for the target's rows.
