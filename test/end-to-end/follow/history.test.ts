@@ -80,6 +80,9 @@ test("the logical method shows the source's times, keeps a large transaction apa
   const named = new RegExp(`what ${sources.length} commits of the source did .* transaction ${sources[0]!.xid} at`);
   assert.match(await failure(revert('--key', '1')), new RegExp(`${named.source}.*--accept-other-commits`, 's'));
   assert.match((await revert('--key', '1', '--accept-other-commits')).stdout, named);
+  const range = ['--since', sources.at(-1)!.committed_at, '--table', 'orders', '--key', '1'];
+  const refused = await failure(platform.cli(['revert', '--project', 'logical', '--script', ...range]));
+  assert.match(refused, new RegExp(`begins before the range, .* transaction ${sources[0]!.xid} at`));
 
   await source.sql(`UPDATE log SET line = 'c' WHERE line = 'a'`);
   await caughtUp();
