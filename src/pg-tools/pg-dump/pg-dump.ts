@@ -15,11 +15,6 @@ import { lendSession, type RelayHooks } from './lent-session.ts';
 import type { PgDumpProgram } from './programs.ts';
 
 const STDERR_MAX = 4_000;
-/**
- * Makes V8 optimize only the functions that stay busy in a long dump. With its default budget, the optimizing compiler
- * takes more CPU time than the rest of a schema dump.
- */
-const LATE_OPTIMIZATION = '--wasm-tiering-budget=1000000000';
 
 export interface DumpRequest {
   readonly program: PgDumpProgram;
@@ -111,10 +106,15 @@ function startBundled(
   serve: (socket: Duplex) => void,
 ): StartedDump {
   const script = join(import.meta.dirname, 'wasm-program.ts');
-  const child = spawn(process.execPath, [...process.execArgv, LATE_OPTIMIZATION, script, ...options, '--host=/'], {
+  // Do not pass on this process's Node options: a module that they preload would slow down every dump.
+  const child = spawn(process.execPath, ['--disable-warning=ExperimentalWarning', script, ...options, '--host=/'], {
     ...SPAWN_OPTIONS,
     stdio: ['ignore', 'pipe', 'pipe', 'pipe'],
-    env: { ...withoutPgVariables(environment), PGDATABASE: database },
+    env: {
+      NODE_COMPILE_CACHE: process.env['NODE_COMPILE_CACHE'],
+      ...withoutPgVariables(environment),
+      PGDATABASE: database,
+    },
   });
   serve(child.stdio[3] as Duplex);
   return { child, clean: () => {} };

@@ -10,6 +10,7 @@
 import { randomFillSync } from 'node:crypto';
 import { readFileSync, readSync, writeSync } from 'node:fs';
 import { join } from 'node:path';
+import { setFlagsFromString } from 'node:v8';
 import { MessageBoundary } from './message-boundary.ts';
 
 const SESSION = 3;
@@ -61,6 +62,9 @@ const output = Buffer.alloc(OUTPUT_SIZE);
 let outputLength = 0;
 const border = new MessageBoundary();
 let hasPaused = false;
+// Make V8 optimize only the functions that stay busy in a long dump. With its default budget, the optimizing compiler
+// takes more CPU time than the rest of a schema dump.
+setFlagsFromString('--wasm-tiering-budget=1000000000');
 const module = new WebAssembly.Module(readFileSync(join(import.meta.dirname, 'pg_dump.wasm')));
 const program = new WebAssembly.Instance(module, importsOf(module)).exports as unknown as Program;
 const table = program.__indirect_function_table;
