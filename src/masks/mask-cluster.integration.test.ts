@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { readdirSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
+import { slow } from '../../test/extent.ts';
 import { rulesOf, SECRET, type Server, Servers, type ShortRules } from '../../test/harness/masks/masked-copies.ts';
 
 const servers = new Servers();
@@ -343,7 +344,7 @@ test('readers see nothing of a masked refresh until it commits, and nothing if i
   assert.deepEqual(await copy.inCopy(`SELECT FROM pg_roles WHERE rolname LIKE 'strata_merge%'`), []);
 });
 
-test('a masked refresh streams many rows, fires no trigger, and runs checks as a non-superuser', async () => {
+test('a masked refresh streams many rows, fires no trigger, and runs checks as a non-superuser', slow(), async () => {
   const copy = await servers.create(`
     CREATE FUNCTION is_user() RETURNS bool LANGUAGE sql AS $$ SELECT current_setting('is_superuser') = 'off' $$;
     CREATE TABLE t (id int PRIMARY KEY CHECK (is_user()), n int); CREATE TABLE keyless (n int, doc json);

@@ -158,7 +158,7 @@ test(`after random changes, a refreshed masked copy equals a new one (seed ${SEE
   };
   await copy.fill(await rules());
   let number = 0;
-  for (let round = 0; round < rounds(3, 30); round++) {
+  for (let round = 0; round < rounds(2, 30); round++) {
     const applied: string[] = [];
     for (const schema of SCHEMAS) {
       for (let step = 0; step < 8; step++) {

@@ -1,16 +1,13 @@
 /** Copies and refreshes the schemas and values with which the users of other masking tools have reported failures. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import type { ShortRules } from '../../test/harness/masks/masked-copies.ts';
+import type { MaskedCopy, ShortRules } from '../../test/harness/masks/masked-copies.ts';
 
 const ROW_BYTES = 4_000_000;
 process.env.STRATA_TEST_ROW_BYTES = String(ROW_BYTES);
 const { rulesOf, Servers } = await import('../../test/harness/masks/masked-copies.ts');
 
-const servers = new Servers();
-before(() => servers.start());
-after(() => servers.stop());
-
+/** All cases share one database, so their tables need different names. */
 interface Case {
   readonly name: string;
   readonly schema: string;
@@ -73,43 +70,45 @@ const CASES: readonly Case[] = [
   },
   {
     name: 'infinite timestamps and numbers, and unbounded ranges',
-    schema: `CREATE TABLE t (at timestamp, during tstzrange, amount numeric, ratio float8);
-      INSERT INTO t VALUES ('-infinity', '(,)', 'NaN', '-Infinity'), ('infinity', 'empty', 0, 1.7e308),
+    schema: `CREATE TABLE extremes (at timestamp, during tstzrange, amount numeric, ratio float8);
+      INSERT INTO extremes VALUES ('-infinity', '(,)', 'NaN', '-Infinity'), ('infinity', 'empty', 0, 1.7e308),
         ('0001-01-01', '[2020-01-01,)', 1e-30, 5e-324)`,
-    rules: { t: { at: { kind: 'shift', days: 30 }, during: 'keep', amount: 'hash', ratio: 'hash' } },
-    change: `UPDATE t SET amount = amount + 1`,
-    holds: `(SELECT count(*) FROM t WHERE NOT isfinite(at) AND (isempty(during) OR lower_inf(during))) = 2`,
+    rules: { extremes: { at: { kind: 'shift', days: 30 }, during: 'keep', amount: 'hash', ratio: 'hash' } },
+    change: `UPDATE extremes SET amount = amount + 1`,
+    holds: `(SELECT count(*) FROM extremes WHERE NOT isfinite(at) AND (isempty(during) OR lower_inf(during))) = 2`,
   },
   {
     name: 'citext, hstore and tsvector columns',
     schema: `CREATE EXTENSION citext; CREATE EXTENSION hstore;
-      CREATE TABLE t (email citext PRIMARY KEY, facts hstore, words tsvector NOT NULL);
-      INSERT INTO t VALUES ('Zqxj@corp.com', 'phone=>zqxj, plan=>pro', 'zqxj')`,
-    rules: { t: { email: 'email', facts: sql(`facts - 'phone'::text`), words: { kind: 'constant', value: '' } } },
-    change: `UPDATE t SET email = lower(email)`,
-    holds: `(SELECT bool_and(t::text !~* 'zqxj' AND facts -> 'plan' = 'pro') FROM t)`,
+      CREATE TABLE contacts (email citext PRIMARY KEY, facts hstore, words tsvector NOT NULL);
+      INSERT INTO contacts VALUES ('Zqxj@corp.com', 'phone=>zqxj, plan=>pro', 'zqxj')`,
+    rules: {
+      contacts: { email: 'email', facts: sql(`facts - 'phone'::text`), words: { kind: 'constant', value: '' } },
+    },
+    change: `UPDATE contacts SET email = lower(email)`,
+    holds: `(SELECT bool_and(contacts::text !~* 'zqxj' AND facts -> 'plan' = 'pro') FROM contacts)`,
   },
   {
     name: 'an SQL expression on integer and numeric columns',
-    schema: `CREATE TABLE t (n int, longitude numeric(9, 6)); INSERT INTO t VALUES (1234, 12.345678)`,
-    rules: { t: { n: sql('n / 100 * 100.0'), longitude: sql('round(longitude)') } },
-    change: `UPDATE t SET n = 5678`,
-    holds: `(SELECT (n, longitude) = (5600, 12) FROM t)`,
+    schema: `CREATE TABLE amounts (n int, longitude numeric(9, 6)); INSERT INTO amounts VALUES (1234, 12.345678)`,
+    rules: { amounts: { n: sql('n / 100 * 100.0'), longitude: sql('round(longitude)') } },
+    change: `UPDATE amounts SET n = 5678`,
+    holds: `(SELECT (n, longitude) = (5600, 12) FROM amounts)`,
   },
   {
     name: 'arrays of JSON, nested and empty arrays, and JSON null',
-    schema: `CREATE TABLE t (docs jsonb[], doc json, grid text[]);
-      INSERT INTO t VALUES (ARRAY['{"a": "zqxj\\"\\\\"}', 'null', NULL]::jsonb[], 'null', '[0:1][1:1]={{zqxj},{NULL}}'),
+    schema: `CREATE TABLE documents (docs jsonb[], doc json, grid text[]);
+      INSERT INTO documents VALUES (ARRAY['{"a": "zqxj\\"\\\\"}', 'null', NULL]::jsonb[], 'null', '[0:1][1:1]={{zqxj},{NULL}}'),
         ('{}', '{"a": "\\u0000zqxj", "a": ["zqxj"]}', '{}'), (NULL, '"zqxj"', '{"NULL",""}')`,
     rules: {
-      t: {
+      documents: {
         docs: { kind: 'json', paths: [{ path: ['a'], rule: { kind: 'hash' } }], others: 'remove' },
         doc: { kind: 'json', paths: [{ path: ['a'], rule: { kind: 'hash' } }], others: 'remove' },
         grid: 'hash',
       },
     },
-    change: `UPDATE t SET grid = grid`,
-    holds: `(SELECT bool_and(t::text !~ 'zqxj') AND count(*) FILTER (WHERE docs[2] = 'null' AND docs[3] IS NULL) = 1 FROM t)`,
+    change: `UPDATE documents SET grid = grid`,
+    holds: `(SELECT bool_and(documents::text !~ 'zqxj') AND count(*) FILTER (WHERE docs[2] = 'null' AND docs[3] IS NULL) = 1 FROM documents)`,
   },
   {
     name: 'a value that looks like the end of COPY data, in a schema outside the search path',
@@ -122,26 +121,33 @@ const CASES: readonly Case[] = [
   },
   {
     name: 'a masked key that its own table and a composite key reference, and an inheriting table',
-    schema: `CREATE TABLE people (id int PRIMARY KEY, manager int REFERENCES people);
-      CREATE TABLE cards (person int REFERENCES people, number varchar(20), PRIMARY KEY (person, number));
+    schema: `CREATE TABLE staff (id int PRIMARY KEY, manager int REFERENCES staff);
+      CREATE TABLE cards (person int REFERENCES staff, number varchar(20), PRIMARY KEY (person, number));
       CREATE TABLE old_cards () INHERITS (cards);
-      INSERT INTO people SELECT n, 1 FROM generate_series(1, 9) AS n; INSERT INTO cards SELECT id, 'zqxj' FROM people;
+      INSERT INTO staff SELECT n, 1 FROM generate_series(1, 9) AS n; INSERT INTO cards SELECT id, 'zqxj' FROM staff;
       INSERT INTO old_cards VALUES (1, 'zqxj')`,
-    rules: { people: { id: 'hash' }, cards: { number: 'hash' }, old_cards: { person: 'hash', number: 'hash' } },
-    change: `DELETE FROM cards WHERE person = 9; DELETE FROM people WHERE id = 9`,
-    holds: `(SELECT count(*) FROM cards JOIN people ON id = person WHERE number <> 'zqxj') = 9`,
+    rules: { staff: { id: 'hash' }, cards: { number: 'hash' }, old_cards: { person: 'hash', number: 'hash' } },
+    change: `DELETE FROM cards WHERE person = 9; DELETE FROM staff WHERE id = 9`,
+    holds: `(SELECT count(*) FROM cards JOIN staff ON id = person WHERE number <> 'zqxj') = 9`,
   },
 ];
 
-for (const { name, schema, rules, change, holds } of CASES) {
-  test(name, async () => {
-    const copy = await servers.create(schema);
-    await copy.fill(rulesOf(rules));
-    await copy.inSource(change);
-    await copy.refresh();
-    await copy.assertFresh();
-    assert.deepEqual(await copy.inCopy(`SELECT ${holds}`), [[true]]);
-  });
+const servers = new Servers();
+let shared: MaskedCopy;
+
+before(async () => {
+  await servers.start();
+  shared = await servers.create(CASES.map(({ schema }) => schema).join(';'));
+  await shared.fill(rulesOf(Object.fromEntries(CASES.flatMap(({ rules }) => Object.entries(rules)))));
+  for (const { change } of CASES) await shared.inSource(change);
+  await shared.refresh();
+});
+after(() => servers.stop());
+
+test('the refreshed copy of all cases equals a new one', () => shared.assertFresh());
+
+for (const { name, holds } of CASES) {
+  test(name, async () => assert.deepEqual(await shared.inCopy(`SELECT ${holds}`), [[true]]));
 }
 
 test('a row above the size limit is rejected by its table and key, without showing a masked key', async () => {

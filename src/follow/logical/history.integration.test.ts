@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { after, before, test } from 'node:test';
+import { slowIf } from '../../../test/extent.ts';
 import { EnginePair, type FollowedDatabase } from '../../../test/harness/follow/engine-pair.ts';
 import { GATE, stopAtGate } from '../../../test/harness/follow/gate.ts';
 
@@ -64,31 +65,38 @@ for (const [name, row, later, evidence] of [
   ['busy restore', COPIED_ROW, PASS_THE_COPY, /it lacks the commit of/],
   ['late busy restore', STREAMED_ROW, PASS_THE_COPY, /it lacks the commit of/],
 ] as const) {
-  test(`the first copy resumes after a restart, and stops after a ${name} that has lost copied rows`, async () => {
-    await using followed = await pair.database(
-      `first_${name.replaceAll(' ', '_')}`,
-      `CREATE TABLE y (id int CHECK (${GATE})); CREATE TABLE z (id int CHECK (${GATE}));
+  test(
+    `the first copy resumes after a restart, and stops after a ${name} that has lost copied rows`,
+    slowIf(name !== 'busy restore'),
+    async () => {
+      await using followed = await pair.database(
+        `first_${name.replaceAll(' ', '_')}`,
+        `CREATE TABLE y (id int CHECK (${GATE})); CREATE TABLE z (id int CHECK (${GATE}));
        INSERT INTO z VALUES (${COPIED_ROW})`,
-    );
-    const copyUntil = async (id: number, count: number): Promise<void> => {
-      const gate = await stopAtGate(followed, id, () => followed.start());
-      const copied = `SELECT count(*) FROM strata_follow.state WHERE key ^@ 'object' AND value ~ '"copy":'`;
-      await followed.until('the other tables are copied', async () => Number(await followed.inTarget(copied)) >= count);
-      await followed.stop();
-      await gate.end();
-    };
-    await copyUntil(COPIED_ROW, 1);
-    const restore = await backUp(followed);
-    await followed.inSource(`INSERT INTO y VALUES (${STREAMED_ROW}); ${SETUP}; ${PASS_THE_BRANCH}`);
-    await copyUntil(row, 2);
-    assert.equal(await followed.inTarget('SELECT max(id) FROM t'), '9999');
-    await restore(false);
-    await followed.inSource(later);
-    followed.start();
-    await followed.until('it halts or finishes', () => followed.halt !== undefined || followed.isCopied);
-    assert.match(followed.halt?.message ?? '', evidence);
-    assert.equal(followed.isCopied, false);
-  });
+      );
+      const copyUntil = async (id: number, count: number): Promise<void> => {
+        const gate = await stopAtGate(followed, id, () => followed.start());
+        const copied = `SELECT count(*) FROM strata_follow.state WHERE key ^@ 'object' AND value ~ '"copy":'`;
+        await followed.until(
+          'the other tables are copied',
+          async () => Number(await followed.inTarget(copied)) >= count,
+        );
+        await followed.stop();
+        await gate.end();
+      };
+      await copyUntil(COPIED_ROW, 1);
+      const restore = await backUp(followed);
+      await followed.inSource(`INSERT INTO y VALUES (${STREAMED_ROW}); ${SETUP}; ${PASS_THE_BRANCH}`);
+      await copyUntil(row, 2);
+      assert.equal(await followed.inTarget('SELECT max(id) FROM t'), '9999');
+      await restore(false);
+      await followed.inSource(later);
+      followed.start();
+      await followed.until('it halts or finishes', () => followed.halt !== undefined || followed.isCopied);
+      assert.match(followed.halt?.message ?? '', evidence);
+      assert.equal(followed.isCopied, false);
+    },
+  );
 }
 
 test('following continues after a failover that has lost nothing', async () => {

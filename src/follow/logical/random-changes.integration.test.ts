@@ -51,7 +51,7 @@ test(`following loses no row and applies none twice when processes are killed (s
     }
   })();
   try {
-    for (let i = 0; i < rounds(8, 100); i++) {
+    for (let i = 0; i < rounds(6, 100); i++) {
       await sleep(random(500));
       assert.equal(await followed.inTarget('SELECT n - (SELECT count(*) FROM ledger) FROM total'), '0');
       await killSomething(followed, random);

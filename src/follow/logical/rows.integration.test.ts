@@ -4,6 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
+import { slow } from '../../../test/extent.ts';
 import { EnginePair } from '../../../test/harness/follow/engine-pair.ts';
 
 let pair: EnginePair;
@@ -235,7 +236,7 @@ test('a followed table is copied again if a streamed change finds its row missin
   assert.match(followed.log.join('\n'), /public.t: it matches 0 rows\ncopying table public.t$/);
 });
 
-test('more large objects than Postgres has locks can be deleted at once', async () => {
+test('more large objects than Postgres has locks can be deleted at once', slow(), async () => {
   await using followed = await pair.database('unlinked', `SELECT count(lo_create(0)) FROM generate_series(1, 16000)`);
   followed.start();
   await followed.settle();

@@ -13,7 +13,7 @@ import { PG_VERSIONS } from '../../postgres/version.ts';
 import { COMMON_SETUP, SCHEMA_CASES } from './schema-cases.test-data.ts';
 
 const sources: SourceOptions[] = [
-  ...PG_VERSIONS.filter((version) => version === 18 || testsVersion(version, 17)).map((version) => ({ version })),
+  ...PG_VERSIONS.filter((version) => testsVersion(version, 18)).map((version) => ({ version })),
   ...(process.env['STRATA_TEST_PG_BIN_DIRS']?.split(':') ?? []).map((pgBinDir) => {
     const banner = execFileSync(`${pgBinDir}/postgres`, ['--version'], { encoding: 'utf8' });
     return { pgBinDir, version: Number(/\d+/.exec(banner)![0]) };

@@ -4,6 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
+import { slow } from '../../../test/extent.ts';
 import { EnginePair } from '../../../test/harness/follow/engine-pair.ts';
 
 let pair: EnginePair;
@@ -82,35 +83,39 @@ test("a row written to an excluded schema while it had a followed schema's name 
   assert.equal(await followed.inTarget('TABLE app.t'), '');
 });
 
-test('GRANT on a followed schema whose tables are being written causes no table to be copied again', async () => {
-  await using followed = await pair.database(
-    'granted',
-    `CREATE SCHEMA app; ${keyed('app.t')}; INSERT INTO app.t SELECT generate_series(1, 8), '';
+test(
+  'GRANT on a followed schema whose tables are being written causes no table to be copied again',
+  slow(),
+  async () => {
+    await using followed = await pair.database(
+      'granted',
+      `CREATE SCHEMA app; ${keyed('app.t')}; INSERT INTO app.t SELECT generate_series(1, 8), '';
      CREATE TABLE app.log (id int)`,
-  );
-  followed.start();
-  await followed.settle();
-  const state = { isWriting: true };
-  const writers = [1, 2, 3].map(async (id) => {
-    const client = await followed.connectSource();
-    while (state.isWriting) {
-      await client.query(`UPDATE app.t SET v = md5(v) WHERE id = ${id}; INSERT INTO app.log VALUES (${id});
+    );
+    followed.start();
+    await followed.settle();
+    const state = { isWriting: true };
+    const writers = [1, 2, 3].map(async (id) => {
+      const client = await followed.connectSource();
+      while (state.isWriting) {
+        await client.query(`UPDATE app.t SET v = md5(v) WHERE id = ${id}; INSERT INTO app.log VALUES (${id});
         SELECT pg_sleep(0.002)`);
+      }
+    });
+    try {
+      for (const sql of ['GRANT USAGE ON SCHEMA app TO PUBLIC', 'REVOKE USAGE ON SCHEMA app FROM PUBLIC']) {
+        await followed.inSource(`${sql}; DELETE FROM app.t WHERE id = (SELECT max(id) FROM app.t)`);
+        await followed.settle();
+      }
+    } finally {
+      state.isWriting = false;
+      await Promise.all(writers);
     }
-  });
-  try {
-    for (const sql of ['GRANT USAGE ON SCHEMA app TO PUBLIC', 'REVOKE USAGE ON SCHEMA app FROM PUBLIC']) {
-      await followed.inSource(`${sql}; DELETE FROM app.t WHERE id = (SELECT max(id) FROM app.t)`);
-      await followed.settle();
-    }
-  } finally {
-    state.isWriting = false;
-    await Promise.all(writers);
-  }
-  await followed.settle();
-  await followed.assertSame();
-  assert.deepEqual([followed.log, followed.errors], [[], []]);
-});
+    await followed.settle();
+    await followed.assertSame();
+    assert.deepEqual([followed.log, followed.errors], [[], []]);
+  },
+);
 
 test('after GRANT on a schema, a commit that becomes visible before an earlier one causes no copy', async () => {
   await using followed = await pair.database(

@@ -1,6 +1,7 @@
 /** Tests that following does not harm the source, and that nothing is left out silently. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
+import { slow, slowIf } from '../../../test/extent.ts';
 import { EnginePair } from '../../../test/harness/follow/engine-pair.ts';
 import { GATE, stopAtGate } from '../../../test/harness/follow/gate.ts';
 
@@ -98,7 +99,7 @@ test('the first copy releases its locks for DDL, and resumes without recopying t
   await followed.assertSame();
 });
 
-test('changes reach the right table when schemas swap their names', async () => {
+test('changes reach the right table when schemas swap their names', slow(), async () => {
   await using followed = await pair.database(
     'swaps',
     'CREATE SCHEMA a; CREATE SCHEMA b; CREATE TABLE a.t (id int PRIMARY KEY); CREATE TABLE b.t (id int PRIMARY KEY)',
@@ -123,35 +124,39 @@ for (const [name, earlier, schema, later] of [
   ['renamed back', 'ALTER SCHEMA app RENAME TO tmp', 'tmp', 'ALTER SCHEMA tmp RENAME TO app'],
   ['excluded', 'SELECT', 'app', 'ALTER SCHEMA app RENAME TO archive; ALTER SCHEMA next RENAME TO app'],
 ] as const) {
-  test(`an open transaction's row is neither lost nor misplaced when its schema is ${name}`, async () => {
-    await using followed = await pair.database(
-      `open_${schema}`,
-      `CREATE SCHEMA app; CREATE TABLE app.t (id int PRIMARY KEY);
+  test(
+    `an open transaction's row is neither lost nor misplaced when its schema is ${name}`,
+    slowIf(name === 'excluded'),
+    async () => {
+      await using followed = await pair.database(
+        `open_${schema}`,
+        `CREATE SCHEMA app; CREATE TABLE app.t (id int PRIMARY KEY);
        CREATE SCHEMA next; CREATE TABLE next.t (id int PRIMARY KEY)`,
-    );
-    followed.exclusions = { schemas: ['archive'], tables: [], extensions: [] };
-    followed.start();
-    await followed.settle();
-    await followed.stop();
-    await followed.inSource(earlier);
-    const writer = await followed.connectSource();
-    await writer.query(`BEGIN; INSERT INTO ${schema}.t VALUES (1)`);
-    await followed.inSource(later);
-    const lsn = Number(await followed.inSource(`SELECT pg_current_wal_lsn() - '0/0'`));
-    followed.start();
-    const waiting = `SELECT count(*) FROM pg_stat_activity WHERE query ~ 'a prepared tr[a]nsaction'`;
-    let waitCount = 0;
-    await followed.until('it waits for the writer, or passes it', async () => {
-      if ((await followed.inSource(waiting)) !== '0') waitCount++;
-      return waitCount > 5 || followed.progress!.appliedLsn! >= lsn;
-    });
-    await writer.query('COMMIT');
-    await followed.settle();
-    assert.equal(await followed.inTarget('TABLE app.t'), await followed.inSource('TABLE app.t'));
-  });
+      );
+      followed.exclusions = { schemas: ['archive'], tables: [], extensions: [] };
+      followed.start();
+      await followed.settle();
+      await followed.stop();
+      await followed.inSource(earlier);
+      const writer = await followed.connectSource();
+      await writer.query(`BEGIN; INSERT INTO ${schema}.t VALUES (1)`);
+      await followed.inSource(later);
+      const lsn = Number(await followed.inSource(`SELECT pg_current_wal_lsn() - '0/0'`));
+      followed.start();
+      const waiting = `SELECT count(*) FROM pg_stat_activity WHERE query ~ 'a prepared tr[a]nsaction'`;
+      let waitCount = 0;
+      await followed.until('it waits for the writer, or passes it', async () => {
+        if ((await followed.inSource(waiting)) !== '0') waitCount++;
+        return waitCount > 5 || followed.progress!.appliedLsn! >= lsn;
+      });
+      await writer.query('COMMIT');
+      await followed.settle();
+      assert.equal(await followed.inTarget('TABLE app.t'), await followed.inSource('TABLE app.t'));
+    },
+  );
 }
 
-test('a row that is too large for the stream stops following', async () => {
+test('a row that is too large for the stream stops following', slow(), async () => {
   await using followed = await pair.database('huge', 'CREATE TABLE t (v bytea)');
   followed.exclusions = { schemas: [], tables: [{ schema: 'public', name: 't' }], extensions: [] };
   followed.start();

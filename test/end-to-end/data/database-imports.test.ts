@@ -18,12 +18,20 @@ interface Import {
 
 describe('the API imports a database from a server or an uploaded dump', () => {
   let platform: TestPlatform;
+  /** The connection string of a database whose import never ends. */
+  let endless: string;
 
   before(async () => {
     platform = await TestPlatform.start();
-    await platform.psql(`CREATE TABLE orders AS SELECT i AS id, repeat('x', 300) AS note FROM generate_series(1,
-      200000) AS i;
+    await platform.psql(`CREATE TABLE orders AS SELECT i AS id, repeat('x', 300) AS note FROM generate_series(1, 2000) AS i;
       CREATE TABLE people (id int PRIMARY KEY, name text); INSERT INTO people VALUES (1, 'Zoë')`);
+    await platform.psql('CREATE DATABASE endless');
+    endless = Object.assign(new URL(platform.connectionString), { pathname: '/endless' }).href;
+    await platform.psql(
+      `CREATE FUNCTION is_valid() RETURNS bool RETURN true; CREATE TABLE t (n int CHECK (is_valid()));
+       INSERT INTO t VALUES (1); CREATE OR REPLACE FUNCTION is_valid() RETURNS bool RETURN pg_sleep(600) IS NOT NULL`,
+      endless,
+    );
   });
   after(() => platform.destroy());
 
@@ -119,9 +127,9 @@ describe('the API imports a database from a server or an uploaded dump', () => {
     const uri = new URL(platform.connectionString);
     uri.password = 'not-the-password';
     assert.match((await ended(await begin({ connection_string: uri.href }))).error!, /password authentication failed/);
-    const endless = await begin({ connection_string: platform.connectionString });
+    const running = await begin({ connection_string: endless });
     await waitUntil(async () => (await projectNames()).includes('shop'), 'the project is made');
-    const { body } = await platform.api('DELETE', `/database_imports/${endless.id}`);
+    const { body } = await platform.api('DELETE', `/database_imports/${running.id}`);
     assert.match((body as { import: Import }).import.error!, /the new project was removed/);
     assert.deepEqual(await projectNames(), ['first']);
     assert.deepEqual(readdirSync(join(platform.dataDir, 'imports')), []);
@@ -148,7 +156,7 @@ describe('the API imports a database from a server or an uploaded dump', () => {
 
   test('an import interrupted by a platform stop or crash leaves no project behind', async () => {
     for (const end of [() => platform.stop(), () => platform.killEverything()]) {
-      await begin({ connection_string: platform.connectionString });
+      await begin({ connection_string: endless });
       await waitUntil(async () => (await projectNames()).includes('shop'), 'the project is made');
       await end();
       await platform.start();

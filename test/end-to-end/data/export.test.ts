@@ -147,19 +147,21 @@ describe('strata export writes a data directory that a plain Postgres starts fro
     });
   }
 
-  test('an export under concurrent writes has only complete transactions', async () => {
+  test('an export under concurrent writes has only complete transactions', async (t) => {
     const project = await createProject(platform, 17);
     await platform.fillPgbench(1, project.uri);
     const client = await platform.connect(project.uri);
     const transfers = async (of: { query: typeof client.query }): Promise<number> =>
       Number((await of.query<{ n: string }>('SELECT count(*) AS n FROM pgbench_history')).rows[0]!.n);
-    let isOver = false;
-    const load = platform.pgbench({ clients: 3, seconds: 8 }, project.uri).finally(() => (isOver = true));
+    const stop = new AbortController();
+    t.after(() => stop.abort());
+    const load = platform.pgbench({ clients: 3, signal: stop.signal }, project.uri);
     await waitUntil(async () => (await transfers(client)) > 50, 'money moves');
     const before = await transfers(client);
     const exported = await exportTo('written', project);
     const afterwards = await transfers(client);
-    assert(!isOver || afterwards > before, 'it was written to meanwhile');
+    stop.abort();
+    assert(afterwards > before, 'it was written to meanwhile');
     await load;
     await client.end();
     await using server = new VanillaPostgres(17, exported.path);

@@ -8,6 +8,7 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { freePort } from '../../../src/base/net/free-port.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { contentsOf, VanillaPostgres } from '../../harness/vanilla.ts';
 
@@ -182,7 +183,7 @@ describe('strata import --from creates a project from a running server or a dump
     assert.equal(await projects(), count);
   });
 
-  test('a read-only server of another version can be imported, directly and through dumps', async () => {
+  test('a read-only server of another version can be imported, directly and through dumps', slow(), async () => {
     await using newer = new VanillaPostgres(18);
     await newer.initdb();
     await newer.start({ default_transaction_read_only: 'on', fsync: 'off' });

@@ -153,7 +153,7 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       assert.equal(await rolledBack(prepare + reassign), 't|f|t\ndialect\njargon\nf');
     });
 
-    test('imported objects survive an upgrade by dump and restore', { skip: version === 19 }, async () => {
+    test('imported objects survive an upgrade by dump and restore', slow(version === 19), async () => {
       const uri = await createBranch('dumped', '--pg-version', '18', '--upgrade-method', 'dump');
       await assertNothingIsLeft(uri);
       await assertOwnerRevokes(uri);

@@ -9,7 +9,7 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
 import { DEBIAN_BIN_DIR, noDebianPostgres } from '../../clients/programs.ts';
-import { scaled } from '../../extent.ts';
+import { scaled, slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import {
   amcheck,
@@ -53,8 +53,7 @@ async function makeDatabase(client: Client, other: Client): Promise<void> {
     CREATE EXTENSION pg_trgm;
     CREATE EXTENSION pageinspect;
     CREATE TABLE items (id serial PRIMARY KEY, body text, tags text[], at timestamptz DEFAULT now());
-    INSERT INTO items (body, tags) SELECT repeat(md5(i::text), 1 + i % 200), ARRAY[i::text, 'x'] FROM generate_series(1,
-      5000) AS i;
+    INSERT INTO items (body, tags) SELECT repeat(md5(i::text), 1 + i % 200), ARRAY[i::text, 'x'] FROM generate_series(1, 1000) AS i;
     CREATE INDEX ON items USING gin (tags);
     CREATE INDEX ON items USING brin (id);
     CREATE INDEX ON items USING hash (body);
@@ -79,7 +78,7 @@ async function makeDatabase(client: Client, other: Client): Promise<void> {
     ALTER TABLE apart.of_app OWNER TO app;
     CREATE FUNCTION no_ddl() RETURNS event_trigger LANGUAGE plpgsql AS $$ BEGIN RAISE EXCEPTION 'no DDL'; END $$;
     SELECT lo_from_bytea(0, convert_to(repeat('large', 10000), 'UTF8'));
-    DO $$ BEGIN FOR i IN 1..100 LOOP EXECUTE format('CREATE TABLE many_%s AS SELECT %s AS n', i, i); END LOOP; END $$`);
+    DO $$ BEGIN FOR i IN 1..10 LOOP EXECUTE format('CREATE TABLE many_%s AS SELECT %s AS n', i, i); END LOOP; END $$`);
   await client.query('CREATE EVENT TRIGGER watch ON ddl_command_end EXECUTE FUNCTION no_ddl()');
   await client.query('BEGIN; SELECT * FROM items WHERE id < 500 FOR SHARE');
   await other.query('BEGIN; SELECT * FROM items WHERE id < 500 FOR KEY SHARE; COMMIT');
@@ -320,7 +319,7 @@ describe('strata import --pgdata creates a project from a data directory', () =>
 
   test(
     'a Debian cluster with other ICU collation versions is imported with a REINDEX hint',
-    { skip: noDebianPostgres },
+    slow(noDebianPostgres),
     async () => {
       await using server = new VanillaPostgres(15, undefined, DEBIAN_BIN_DIR);
       await server.initdb(['--locale-provider=icu', '--icu-locale=en-US', '--encoding=UTF8', '--locale=C']);

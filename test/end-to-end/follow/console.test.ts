@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { noChromium } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { assertReadable, launchBrowser, openPage, visitPage } from '../platform/console-browser.ts';
@@ -9,7 +10,7 @@ import { onOneMachine, PhysicalFollow } from './physical-follow.ts';
 
 test(
   'the console checks a source, follows it, shows the lag, and ends following',
-  { skip: noChromium },
+  slow(noChromium),
   async (context) => {
     const [platform, browser] = await Promise.all([TestPlatform.start(), launchBrowser()]);
     context.after(() => browser.close().then(() => platform.destroy()));

@@ -9,6 +9,7 @@ import { after, before, suite, test } from 'node:test';
 import type { DatabaseError } from 'pg';
 import type { Follow } from '../../../src/api/v2/follow/follows.ts';
 import { CONDA_BIN_DIR, DEBIAN_BIN_DIR, noCondaPgvector, noDebianExtensions } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { FollowedSource, SOURCE_PASSWORD } from '../../harness/follow/followed-source.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { FollowedProject, request } from './followed-platform.ts';
@@ -27,6 +28,7 @@ const PARTITIONS = `SELECT count(*) FROM pg_inherits WHERE inhparent = 'events':
 const JOBS = `SELECT string_agg(concat_ws(' ', jobname, database, username, active), ', ' ORDER BY jobid) FROM cron.job`;
 const CONFIGURATION = `SELECT (SELECT count(*) FROM cron.job), (SELECT count(*) FROM partman.part_config),
   (SELECT count(*) FROM spatial_ref_sys WHERE srid = 990000)`;
+const LAST_JOB = `SELECT cron.schedule('last', '0 0 1 1 *', 'SELECT 1')`;
 let auditCount = 0;
 
 const DEBIAN: Readonly<Record<string, Extension>> = {
@@ -222,26 +224,30 @@ class Move {
   }
 }
 
-suite('extensions move with their database', { concurrency: true }, () => {
-  suite("Debian's packages", { skip: noDebianExtensions, concurrency: false }, () => {
+function startDebian(move: Move): Promise<void> {
+  const settings = { shared_preload_libraries: 'pg_cron,pgaudit', 'cron.use_background_workers': 'on' };
+  return move.start(15, DEBIAN_BIN_DIR, ['--allow-extensions', NAMES.join()], settings);
+}
+
+async function changeConfiguration(move: Move): Promise<void> {
+  await move.write(`CREATE ROLE strata_admin SUPERUSER LOGIN`);
+  await move.write(`UPDATE partman.part_config SET retention = '9 years';
+        INSERT INTO cron.job (jobname, schedule, command, database, username, nodeport) VALUES
+          ('admin', '0 0 1 1 *', 'SELECT 1', 'postgres', 'strata_admin', 1), ('far', '0 0 1 1 *', '', 'shop', 'app', 1)`);
+}
+
+suite('extensions move with their database', () => {
+  suite("Debian's packages", { skip: noDebianExtensions }, () => {
     const move = new Move(DEBIAN);
     const sql = (text: string, uri: string) => move.platform.psql(text, uri);
     const untilRuns = (count: number, uri: string) =>
       waitUntil(async () => (await sql('SELECT count(*) FROM runs', uri)) === String(count), `run ${count} of the job`);
     let prod: string;
-    before(() =>
-      move.start(15, DEBIAN_BIN_DIR, ['--allow-extensions', NAMES.join()], {
-        shared_preload_libraries: 'pg_cron,pgaudit',
-        'cron.use_background_workers': 'on',
-      }),
-    );
+    before(() => startDebian(move));
     after(() => move.stop());
 
     test('following copies changes of the configuration, and no job keeps a superuser as its role', async () => {
-      await move.write(`CREATE ROLE strata_admin SUPERUSER LOGIN`);
-      await move.write(`UPDATE partman.part_config SET retention = '9 years';
-        INSERT INTO cron.job (jobname, schedule, command, database, username, nodeport) VALUES
-          ('admin', '0 0 1 1 *', 'SELECT 1', 'postgres', 'strata_admin', 1), ('far', '0 0 1 1 *', '', 'shop', 'app', 1)`);
+      await changeConfiguration(move);
       prod = await move.uriOf('prod');
       await waitUntil(async () => (await sql('SELECT retention FROM partman.part_config', prod)) !== '', 'the change');
       assert.equal(
@@ -261,6 +267,24 @@ suite('extensions move with their database', { concurrency: true }, () => {
       await move.cli('endpoints', 'suspend', 'child');
     });
 
+    test('they work after the cutover, which starts the jobs', async () => {
+      assert.equal(await sql('SELECT count(*) FROM runs', prod), '0');
+      await move.inSource(`DELETE FROM cron.job WHERE jobname = 'far'; ${LAST_JOB}`);
+      await move.cutOver();
+      prod = await move.uriOf('prod');
+      await untilRuns(1, prod);
+      assert.equal(await sql(`TABLE runs; ${CONFIGURATION}`, prod), 'postgres\n3|1|1');
+      await move.assertAllWork(prod);
+    });
+  });
+
+  suite("Debian's packages in masked branches, merges and imports", slow(noDebianExtensions), () => {
+    const move = new Move(DEBIAN);
+    const sql = (text: string, uri: string) => move.platform.psql(text, uri);
+    let prod: string;
+    before(() => startDebian(move).then(() => changeConfiguration(move)));
+    after(() => move.stop());
+
     test('a masked branch has their configuration only while its rules name it', async () => {
       const safe = await move.create('safe', '--masked', await move.rules(true));
       assert.equal(await sql(CONFIGURATION, safe), '3|1|1');
@@ -272,17 +296,10 @@ suite('extensions move with their database', { concurrency: true }, () => {
       assert.equal(await sql(CONFIGURATION, safe), '0|0|0');
     });
 
-    test('they work after the cutover, which starts the jobs', async () => {
-      assert.equal(await sql('SELECT count(*) FROM runs', prod), '0');
-      await move.inSource(`SELECT cron.schedule('last', '0 0 1 1 *', 'SELECT 1')`);
+    test('they work in a branch after the cutover, and a merge brings its configuration back', async () => {
+      await move.inSource(LAST_JOB);
       await move.cutOver();
       prod = await move.uriOf('prod');
-      await untilRuns(1, prod);
-      assert.equal(await sql(`TABLE runs; ${CONFIGURATION}`, prod), 'postgres\n3|1|1');
-      await move.assertAllWork(prod);
-    });
-
-    test('they work in a branch, and a merge brings its configuration back', async () => {
       const [dev, edit] = [await move.create('dev'), await move.create('edit')];
       await move.assertAllWork(dev);
       await sql(
@@ -373,7 +390,7 @@ suite('extensions move with their database', { concurrency: true }, () => {
     });
   });
 
-  suite("conda-forge's pgvector", { skip: noCondaPgvector, concurrency: false }, () => {
+  suite("conda-forge's pgvector", slow(noCondaPgvector), () => {
     const move = new Move(CONDA);
     before(() => move.start(18, CONDA_BIN_DIR, []));
     after(() => move.stop());

@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { compileLocale } from '../../../src/compute/process/provided-locale.ts';
 import { DEBIAN_BIN_DIR, noDebianPostgres } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { amcheck } from '../../harness/vanilla.ts';
@@ -19,7 +20,7 @@ const READ = `SELECT string_agg(title || ' ' || length(body) || ' ' || pg_column
   FROM pages`;
 const EXPECTED = 'apple 25000 lz4,éclair 25000 lz4,Zebra 25000 lz4';
 
-void describe('a source with LZ4 and en_US.UTF-8 gets a build that fits', { skip: noDebianPostgres }, () => {
+void describe('a source with LZ4 and en_US.UTF-8 gets a build that fits', slow(noDebianPostgres), () => {
   let directory: string;
   let platform: TestPlatform;
   let source: FollowedSource;

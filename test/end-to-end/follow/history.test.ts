@@ -1,12 +1,22 @@
-/** Tests the history of a branch that follows a source. */
+/**
+ * Tests the history of a branch that follows a source. Repair scripts run on the source, which must then equal a twin
+ * that never ran the mistakes.
+ */
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { after, before, test } from 'node:test';
+import type { Follow } from '../../../src/api/v2/follow/follows.ts';
+import { noPsql } from '../../clients/programs.ts';
+import { rounds, scaled, slow } from '../../extent.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { historyOf, summaryOf } from '../branches/history-api.ts';
+import { lastCommitOf, LOSSES, ROW_MISTAKES, runRound, SCHEMA } from '../merge/mistakes.ts';
 import { failure, FollowedProject, request } from './followed-platform.ts';
 
-const SCHEMA = `CREATE TABLE orders (id int PRIMARY KEY, price int) WITH (autovacuum_enabled = off);
+const ORDERS = `CREATE TABLE orders (id int PRIMARY KEY, price int) WITH (autovacuum_enabled = off);
   INSERT INTO orders SELECT i, i FROM generate_series(1, 500) i;
   CREATE TABLE log (line text); INSERT INTO log VALUES ('a'), ('b')`;
 
@@ -15,7 +25,7 @@ before(async () => void (platform = await TestPlatform.start()));
 after(() => platform?.destroy());
 
 async function follow(source: FollowedSource, method: 'logical' | 'physical') {
-  await source.sql(SCHEMA);
+  await source.sql(ORDERS);
   const body = { follow: { name: method, method, connection_string: source.url() } };
   const followed = new FollowedProject(platform, (await request(platform, 'POST /follows', { body })).follow);
   await followed.until('the copy is complete', (each) => each.copied_at !== undefined);
@@ -119,3 +129,66 @@ test('the physical method counts the rows of full-page writes, and finds their d
   const [deletion] = (await history.row('orders', '8', { db_name: 'shop' })).versions;
   assert.deepEqual([summaryOf(newest!), deletion?.commit?.id], ['orders +0 ~0 -1', newest!.id]);
 });
+
+for (const method of ['logical', 'physical'] as const) {
+  test(
+    `a repair script reverts a commit of a source that is followed by the ${method} method`,
+    method === 'logical' ? scaled(noPsql) : slow(noPsql),
+    async () => {
+      await using source = await FollowedSource.create({ settings: { max_prepared_transactions: '2' } });
+      await source.sql('GRANT SET ON PARAMETER session_replication_role TO rds_superuser', 'postgres');
+      await source.sql('CREATE DATABASE twin');
+      for (const database of ['shop', 'twin']) await source.sql(SCHEMA, 'app', database);
+      const follow = ['follow', '--yes', '--from', source.url(), '--name', `repaired-${method}`, '--method', method];
+      const prod = new FollowedProject(platform, await platform.cliJson<Follow>(follow));
+      const caughtUp = async () => prod.applied(await source.sql('SELECT pg_current_wal_flush_lsn()'));
+      const scope = ['--project', prod.id];
+      // psql stops reading at the first error. A long script on its standard input would then fail with EPIPE.
+      const file = join(platform.dataDir, 'repair.sql');
+      const psql = (script: string) => {
+        writeFileSync(file, script);
+        execFileSync('psql', ['-X', '-q', '-f', file, source.url()], { stdio: 'pipe' });
+      };
+
+      // An odd round commits its mistake in two phases.
+      for (let number = 1; number <= rounds(1, 10); number++) {
+        await runRound({
+          ...{ number, mayPrepare: true, mistakes: [...ROW_MISTAKES, ...(method === 'physical' ? LOSSES : [])] },
+          ...{ connect: () => source.connect(), connectTwin: () => source.connect('app', 'twin') },
+          around: method === 'logical' ? caughtUp : undefined,
+          revert: async () => {
+            await caughtUp();
+            const id = await lastCommitOf(platform, 'mistakes', scope);
+            assert.match(await failure(platform.cli(['revert', id, ...scope])), /write a repair script/);
+            const { stdout: script } = await platform.cli(['revert', id, ...scope, '--script']);
+            psql(script);
+            assert.throws(() => psql(script), /no longer as expected|already exists|violates/);
+          },
+        });
+      }
+
+      const asApp = (sql: string) => source.sql(sql, 'app');
+      await asApp('CREATE TABLE counters (id int PRIMARY KEY, hits int); INSERT INTO counters VALUES (1, 10)');
+      await caughtUp();
+      await asApp('UPDATE counters SET hits = hits + 100');
+      await caughtUp();
+      const id = await lastCommitOf(platform, 'counters', scope);
+      await asApp('UPDATE counters SET hits = hits + 1');
+      await caughtUp();
+      const selection = ['--table', 'counters', '--key', '1', '--rule', 'counters.hits=sum'];
+      const write = (...flags: string[]) => platform.cli(['revert', id, ...scope, ...selection, '--script', ...flags]);
+      const { stdout: stale } = await write();
+      await asApp('UPDATE counters SET hits = hits + 1');
+      await caughtUp();
+      assert.throws(() => psql(stale), /no longer as expected/);
+      assert.match(await failure(write()), /the rule sum could repeat the changes .* with --confirm-unreverted/s);
+      const { stdout: script } = await write('--confirm-unreverted');
+      psql(script);
+      assert.throws(() => psql(script), /no longer as expected/);
+      await caughtUp();
+      assert.match(await failure(write()), /the rule sum could repeat the changes/);
+      assert.equal(await asApp('SELECT hits FROM counters'), '12');
+      await platform.cli(['unfollow', prod.id, '--yes']);
+    },
+  );
+}

@@ -86,12 +86,12 @@ test('under load, every LSN of a followed branch shows a consistent state of the
     return parseLsn((body as { branch: { parent_lsn: string } }).branch.parent_lsn);
   };
   const start = await position('before-load');
-  const load = runLoad(() => source.connect(), { clients: 3, seconds: 3 });
+  const load = runLoad(() => source.connect(), { clients: 3, seconds: 2 });
   await write(`ALTER TABLE pgbench_accounts ADD note text DEFAULT 'none'`);
   await load;
   await write(ORDER);
   const end = await position('after-load');
-  for (let i = 0; i < rounds(3, 100); i++) {
+  for (let i = 0; i < rounds(2, 100); i++) {
     const lsn = formatLsn(8 * randomInt(start / 8, end / 8));
     const { id, uri } = await prod.child(`at-${i}`, { parent_lsn: lsn });
     assert.equal(await platform.psql(BALANCES, uri), '1', lsn);

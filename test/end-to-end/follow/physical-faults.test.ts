@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { after, afterEach, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Dice } from '../../../src/merge/testing/random-schemas.test-data.ts';
-import { rounds, scaled } from '../../extent.ts';
+import { rounds, scaled, slow } from '../../extent.ts';
 import { FollowedSource, SOURCE_PASSWORD } from '../../harness/follow/followed-source.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import {
@@ -93,7 +93,7 @@ test(
   },
 );
 
-test('following continues after a crash of the source has left an incomplete WAL record', async () => {
+test('following continues after a crash of the source has left an incomplete WAL record', slow(), async () => {
   await using source = await FollowedSource.create();
   await source.sql(CREATE);
   await using follow = await PhysicalFollow.start(api, source.url(), 'torn');
@@ -112,7 +112,7 @@ test('following continues after a crash of the source has left an incomplete WAL
   assert.equal(info & XLP_FIRST_IS_OVERWRITE_CONTRECORD, XLP_FIRST_IS_OVERWRITE_CONTRECORD);
 });
 
-test("Strata disconnects for as long as the source's synchronous_standby_names matches it", async () => {
+test("Strata disconnects for as long as the source's synchronous_standby_names matches it", slow(), async () => {
   await using source = await FollowedSource.create();
   await using follow = await PhysicalFollow.start(api, source.url(), 'synchronous');
   await follow.catchUp(source);
@@ -131,46 +131,50 @@ test("Strata disconnects for as long as the source's synchronous_standby_names m
   await follow.catchUp(source);
 });
 
-test('a standby can be the source, can be promoted, and can fail over to a server without the slot', async () => {
-  await using first = await FollowedSource.create({ settings: { wal_keep_size: '256MB' } });
-  await first.sql(`${CREATE}; ${INSERT}`);
-  await using second = await standbyOf(first);
-  await first.postgres.stop();
-  await promote(second);
-  await second.sql(INSERT);
-  await using third = await standbyOf(second);
-  using link = await SourceLink.to(third);
-  await using follow = await PhysicalFollow.start(api, link.url, 'moving');
-  await second.sql(INSERT);
-  await follow.assertEqual(second);
+test(
+  'a standby can be the source, can be promoted, and can fail over to a server without the slot',
+  slow(),
+  async () => {
+    await using first = await FollowedSource.create({ settings: { wal_keep_size: '256MB' } });
+    await first.sql(`${CREATE}; ${INSERT}`);
+    await using second = await standbyOf(first);
+    await first.postgres.stop();
+    await promote(second);
+    await second.sql(INSERT);
+    await using third = await standbyOf(second);
+    using link = await SourceLink.to(third);
+    await using follow = await PhysicalFollow.start(api, link.url, 'moving');
+    await second.sql(INSERT);
+    await follow.assertEqual(second);
 
-  await second.postgres.stop();
-  const cutover = api.api('POST', `${follow.path}/follow/cutover`, { timeout_seconds: 20 });
-  await assert.rejects(cutover, /a standby that is not connected to its primary/);
-  await promote(third);
-  await third.sql(INSERT);
-  await follow.catchUp(third);
+    await second.postgres.stop();
+    const cutover = api.api('POST', `${follow.path}/follow/cutover`, { timeout_seconds: 20 });
+    await assert.rejects(cutover, /a standby that is not connected to its primary/);
+    await promote(third);
+    await third.sql(INSERT);
+    await follow.catchUp(third);
 
-  await using fourth = await standbyOf(third);
-  await third.sql(INSERT);
-  await waitForReplay(fourth, third);
-  await follow.catchUp(third);
-  await third.postgres.stop();
-  await promote(fourth);
-  await fourth.sql(INSERT);
-  const setStandbys = async (names: string): Promise<void> => {
-    await fourth.sql(`ALTER SYSTEM SET synchronous_standby_names = '${names}'`, 'postgres');
-    await fourth.sql('SELECT pg_reload_conf()', 'postgres');
-  };
-  await setStandbys('*');
-  link.target = fourth;
-  await follow.until('it refuses to be synchronous', ({ error = '' }) => error.includes('could wait for Strata'));
-  await setStandbys('');
-  await follow.assertEqual(fourth);
-  assert.match((await follow.status()).notes.join(), /previous server may keep WAL.*pg_drop_replication_slot/);
-  assert.match(await fourth.sql('SELECT pg_walfile_name(pg_current_wal_lsn())'), /^00000004/);
-  assert.deepEqual(await fourth.replicationObjects(), [`slot ${(await follow.status()).slot_name}`]);
-});
+    await using fourth = await standbyOf(third);
+    await third.sql(INSERT);
+    await waitForReplay(fourth, third);
+    await follow.catchUp(third);
+    await third.postgres.stop();
+    await promote(fourth);
+    await fourth.sql(INSERT);
+    const setStandbys = async (names: string): Promise<void> => {
+      await fourth.sql(`ALTER SYSTEM SET synchronous_standby_names = '${names}'`, 'postgres');
+      await fourth.sql('SELECT pg_reload_conf()', 'postgres');
+    };
+    await setStandbys('*');
+    link.target = fourth;
+    await follow.until('it refuses to be synchronous', ({ error = '' }) => error.includes('could wait for Strata'));
+    await setStandbys('');
+    await follow.assertEqual(fourth);
+    assert.match((await follow.status()).notes.join(), /previous server may keep WAL.*pg_drop_replication_slot/);
+    assert.match(await fourth.sql('SELECT pg_walfile_name(pg_current_wal_lsn())'), /^00000004/);
+    assert.deepEqual(await fourth.replicationObjects(), [`slot ${(await follow.status()).slot_name}`]);
+  },
+);
 
 test('if the promoted standby lacks WAL that the branch has, following stops and says where', async () => {
   await using primary = await FollowedSource.create({ settings: { wal_keep_size: '256MB' } });
@@ -194,7 +198,7 @@ test('if the promoted standby lacks WAL that the branch has, following stops and
   assert.equal(await child.value('SELECT count(*) FROM events'), '20');
 });
 
-test('an invalidated slot is reported as lost, and unfollow makes the branch writable', async () => {
+test('an invalidated slot is reported as lost, and unfollow makes the branch writable', slow(), async () => {
   await using source = await FollowedSource.create({ settings: { max_slot_wal_keep_size: '32MB' } });
   await source.sql(`${CREATE}; ${INSERT}`);
   await using follow = await PhysicalFollow.start(api, source.url(), 'lost');

@@ -2,13 +2,14 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DEBIAN_BIN_DIR, noDebianCron, noDebianExtensions } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { onOneMachine, PhysicalFollow } from './physical-follow.ts';
 
 const JOBS = 'SELECT count(*), bool_or(active), (SELECT count(*) FROM cron.job_run_details) FROM cron.job';
 
-test("the source's pg_cron jobs run after the cutover, but not in a child", { skip: noDebianCron }, async (context) => {
+test("the source's pg_cron jobs run after the cutover, but not in a child", slow(noDebianCron), async (context) => {
   const platform = await TestPlatform.start({ args: ['--pg-version', '15', '--pg-bin-dir', DEBIAN_BIN_DIR] });
   context.after(() => platform.destroy());
   const settings = { shared_preload_libraries: 'pg_cron' };
@@ -31,7 +32,7 @@ test("the source's pg_cron jobs run after the cutover, but not in a child", { sk
   await waitUntil(async () => (await platform.psql(JOBS, stdout.trim())) === '1|t|1', 'the job has run');
 });
 
-test('a physical copy preloads the libraries of its extensions', { skip: noDebianExtensions }, async (context) => {
+test('a physical copy preloads the libraries of its extensions', slow(noDebianExtensions), async (context) => {
   const args = ['--pg-version', '15', '--pg-bin-dir', DEBIAN_BIN_DIR, '--allow-extensions', 'pgaudit'];
   const platform = await TestPlatform.start({ args });
   context.after(() => platform.destroy());

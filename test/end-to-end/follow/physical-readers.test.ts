@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
+import { slow } from '../../extent.ts';
 import { FollowedSource, SOURCE_PASSWORD } from '../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { onOneMachine, PhysicalFollow } from './physical-follow.ts';
@@ -42,7 +43,7 @@ test("a child that is restored to the followed branch's past still lacks product
   await assert.rejects(platform.connect(asApp), /password authentication failed/);
 });
 
-test('a masked branch is copied and refreshed from the followed branch', async () => {
+test('a masked branch is copied and refreshed from the followed branch', slow(), async () => {
   const rules = join(platform.dataDir, 'masks.yaml');
   writeFileSync(rules, RULES);
   await cli('branches', 'create', 'safe', '--parent', 'prod', '--masked', rules);

@@ -50,7 +50,7 @@ async function schemasOf(client: Client): Promise<string[]> {
 
 test(
   'children of a followed branch under load are consistent at random LSNs after the first copy',
-  scaled(),
+  slow(),
   async () => {
     await using source = await FollowedSource.create({
       initdbArgs: ['--data-checksums'],
@@ -68,7 +68,7 @@ test(
     await source.sql('CHECKPOINT', 'postgres');
     resume();
     await follow.until('the copy is complete', ({ state }) => state === 'following');
-    await runLoad(() => source.connect(), { clients: 1, transactions: rounds(200, 5000) });
+    await runLoad(() => source.connect(), { clients: 1, transactions: 5000 });
     stop.abort();
     await load;
     await follow.assertEqual(source);
@@ -82,7 +82,7 @@ test(
     const dice = new Dice(SEED);
     // The WAL after the backup's end begins with the padding of a segment switch.
     const busy = Math.ceil(first / (16 * MB)) * 16 * MB;
-    for (const lsn of [first, ...Array.from({ length: rounds(1, 100) }, () => busy + dice.roll(last - busy))]) {
+    for (const lsn of [first, ...Array.from({ length: 100 }, () => busy + dice.roll(last - busy))]) {
       await using child = await follow.child({ parent_lsn: formatLsn(lsn) });
       assert.equal(await child.value(BALANCES_AGREE), 't', `at ${formatLsn(lsn)}`);
       const admin = await platform.connectAdmin(child.endpointId, 'shop');
@@ -92,7 +92,7 @@ test(
 );
 
 const SOURCES = [
-  { version: 15, methods: ['pglz'], skip: false },
+  { version: 15, methods: ['pglz'], skip: !testsVersion(15, 0) },
   { version: 16, methods: ['off'], skip: !testsVersion(16, 0) },
   { version: 17, methods: ['off'], skip: !testsVersion(17, 0) },
   { version: 18, methods: ['lz4', 'zstd', 'pglz'], pgBinDir: CONDA_BIN_DIR, skip: noCondaPostgres },
@@ -233,16 +233,22 @@ test('a table that differs stops a cutover, and following continues', async () =
   await follow.catchUp(source);
 });
 
-test("a physical cutover without checksums compares no table, and includes the source's last commit", async () => {
-  await using source = await FollowedSource.create();
-  await using follow = await PhysicalFollow.start(api, source.url(), 'quick');
-  await follow.catchUp(source);
-  await source.sql('SET synchronous_commit = off; CREATE TABLE last AS SELECT 1 AS one');
-  const result = await api.api<{ table_count: number }>('POST', `${follow.path}/follow/cutover`, { checksums: false });
-  assert.equal(result.table_count, 0);
-  const client = await api.connect(await follow.ownerUri(follow.branchId));
-  assert.equal(await valueOf(client, 'UPDATE last SET one = one + 1 RETURNING one').finally(() => client.end()), '2');
-});
+test(
+  "a physical cutover without checksums compares no table, and includes the source's last commit",
+  slow(),
+  async () => {
+    await using source = await FollowedSource.create();
+    await using follow = await PhysicalFollow.start(api, source.url(), 'quick');
+    await follow.catchUp(source);
+    await source.sql('SET synchronous_commit = off; CREATE TABLE last AS SELECT 1 AS one');
+    const result = await api.api<{ table_count: number }>('POST', `${follow.path}/follow/cutover`, {
+      checksums: false,
+    });
+    assert.equal(result.table_count, 0);
+    const client = await api.connect(await follow.ownerUri(follow.branchId));
+    assert.equal(await valueOf(client, 'UPDATE last SET one = one + 1 RETURNING one').finally(() => client.end()), '2');
+  },
+);
 
 test('a cutover waits for an asynchronous commit whose flush is stalled', async () => {
   await using source = await FollowedSource.create();

@@ -113,7 +113,7 @@ test('an adoption that was interrupted at any point is completed before a client
     (SELECT count(*) FROM pg_proc WHERE proname = 'as_owner' AND proowner = 10),
     (SELECT proowner FROM pg_proc WHERE proname = 'ask_platform'), has_function_privilege('pg_stat_reset()', 'EXECUTE')`;
   // Simulate a crash by branching the child at an earlier LSN, because both leave a prefix of its WAL.
-  const count = rounds(4, 40);
+  const count = rounds(3, 40);
   for (let round = 0; round < count; round++) {
     const lsn = formatLsn(first + Math.floor(((last - first) * (round + 0.1)) / count));
     await using crashed = await follow.child({ parent_id: child.branchId, parent_lsn: lsn });

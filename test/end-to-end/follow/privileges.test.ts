@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import type { Follow, Login } from '../../../src/api/v2/follow/follows.ts';
 import { seededRandom } from '../../../src/sharding/plan/random-statements.test-data.ts';
-import { rounds, scaled } from '../../extent.ts';
+import { rounds, scaled, slow, slowIf } from '../../extent.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { failure, FollowedProject } from './followed-platform.ts';
@@ -40,7 +40,7 @@ function cutover({ id }: FollowedProject, passwords: string): string[] {
 for (const method of ['logical', 'physical']) {
   test(
     `random privileges act alike in the source, a child and after a ${method} cutover (seed ${SEED})`,
-    scaled(),
+    method === 'logical' ? scaled() : slow(),
     async () => {
       await using source = await FollowedSource.create();
       const [admin, random] = [await source.connect('postgres'), seededRandom(SEED)];
@@ -74,26 +74,30 @@ for (const method of ['logical', 'physical']) {
     },
   );
 
-  test(`a restricted ${method} copy keeps the owner's defaults, and hides its passwords from children`, async () => {
-    await using source = await FollowedSource.create();
-    await source.sql('DROP ROLE rds_superuser; GRANT pg_monitor TO app', 'postgres');
-    await source.sql(`CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA extensions; CREATE ROLE web LOGIN;
+  test(
+    `a restricted ${method} copy keeps the owner's defaults, and hides its passwords from children`,
+    slowIf(method === 'logical'),
+    async () => {
+      await using source = await FollowedSource.create();
+      await source.sql('DROP ROLE rds_superuser; GRANT pg_monitor TO app', 'postgres');
+      await source.sql(`CREATE SCHEMA extensions; CREATE EXTENSION citext SCHEMA extensions; CREATE ROLE web LOGIN;
       ALTER ROLE app SET search_path = public, extensions; ALTER DEFAULT PRIVILEGES GRANT SELECT ON TABLES TO web`);
-    const project = await follow(source, `${method}-restricted`);
-    const migration = `CREATE TABLE t AS SELECT user::citext; SET ROLE web; TABLE t`;
-    const early = await uriOf(project, (await project.child('early')).id, 'stratadb_owner');
-    assert.equal(await platform.psql(migration, early), 'stratadb_owner');
-    assert.match(await failure(platform.cli(cutover(project, 'wbe=hunter2'))), /"wbe": name one of .*web/);
-    assert.match(await failure(platform.cli(cutover(project, 'hunter2'))), /line 1 of the passwords is invalid/);
-    const { stdout } = await platform.cli(cutover(project, 'web=hunter2'));
-    assert.match(stdout, /^web: postgresql:\/\/web:hunter2@.*warning: .* bypasses row-level security/ms);
-    assert.equal(await platform.psql(migration, await project.connectionString(project.branchId)), 'stratadb_owner');
-    const url = new URL(await uriOf(project, (await project.child('late')).id, 'web'));
-    assert.equal(await platform.psql('SELECT user', url.href), 'web');
-    url.password = 'hunter2';
-    await assert.rejects(platform.connect(url.href), /password authentication failed/);
-    assert.doesNotMatch(platform.logs(), /hunter2/);
-  });
+      const project = await follow(source, `${method}-restricted`);
+      const migration = `CREATE TABLE t AS SELECT user::citext; SET ROLE web; TABLE t`;
+      const early = await uriOf(project, (await project.child('early')).id, 'stratadb_owner');
+      assert.equal(await platform.psql(migration, early), 'stratadb_owner');
+      assert.match(await failure(platform.cli(cutover(project, 'wbe=hunter2'))), /"wbe": name one of .*web/);
+      assert.match(await failure(platform.cli(cutover(project, 'hunter2'))), /line 1 of the passwords is invalid/);
+      const { stdout } = await platform.cli(cutover(project, 'web=hunter2'));
+      assert.match(stdout, /^web: postgresql:\/\/web:hunter2@.*warning: .* bypasses row-level security/ms);
+      assert.equal(await platform.psql(migration, await project.connectionString(project.branchId)), 'stratadb_owner');
+      const url = new URL(await uriOf(project, (await project.child('late')).id, 'web'));
+      assert.equal(await platform.psql('SELECT user', url.href), 'web');
+      url.password = 'hunter2';
+      await assert.rejects(platform.connect(url.href), /password authentication failed/);
+      assert.doesNotMatch(platform.logs(), /hunter2/);
+    },
+  );
 }
 
 test('a physical cutover names and revokes the privileges that lead to those of a superuser', async () => {

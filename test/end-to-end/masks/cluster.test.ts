@@ -5,10 +5,11 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { noMinio } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { ALL_USERS, JOINED, MARKER, newUser, SHOP } from './masked-shop.ts';
 
-test('a cluster with two agents drafts rules, masks a branch and refreshes it', { skip: noMinio }, async (context) => {
+test('a cluster with two agents drafts rules, masks a branch and refreshes it', slow(noMinio), async (context) => {
   const cluster = await TestCluster.start({ agents: 2 });
   const directory = mkdtempSync(join(tmpdir(), 'strata-masks-'));
   context.after(() => cluster.destroy().finally(() => rmSync(directory, { recursive: true })));

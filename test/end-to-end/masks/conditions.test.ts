@@ -1,6 +1,7 @@
 /** Uses conditional rules and a row filter on a real platform. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { slow } from '../../extent.ts';
 import { ALL_USERS, JOINED, MARKER, MaskedShop } from './masked-shop.ts';
 
 const RULES = `
@@ -19,7 +20,7 @@ databases:
       events: {id: keep, at: keep}
 `;
 
-test('a refresh moves a filter with the time, although the source has not changed', async (t) => {
+test('a refresh moves a filter with the time, although the source has not changed', slow(), async (t) => {
   const shop = await MaskedShop.start();
   t.after(() => shop.destroy());
   await shop.platform.psql(`CREATE TABLE events (id int PRIMARY KEY, at timestamptz);

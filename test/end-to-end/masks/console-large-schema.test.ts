@@ -2,4 +2,4 @@ import { noChromium } from '../../clients/programs.ts';
 import { slow } from '../../extent.ts';
 import { describeWorkflow } from './console-workflow.ts';
 
-describeWorkflow(1000, slow(noChromium));
+describeWorkflow(1000, 'all steps', slow(noChromium));

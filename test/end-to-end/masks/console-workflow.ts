@@ -33,8 +33,11 @@ const SCHEMA = `
 const MIGRATION = 'ALTER TABLE users ADD phone text';
 const STEP_TIMEOUT_MS = 300_000;
 
-/** The source has `tableCount` tables. With `checksEveryPage`, the last test visits all pages as both users. */
-export function describeWorkflow(tableCount: number, options: TestOptions, { checksEveryPage = false } = {}): void {
+/** Where the workflow ends. With `every page`, a last test visits all pages as both users. */
+type Extent = 'first request' | 'all steps' | 'every page';
+
+/** The source has `tableCount` tables. */
+export function describeWorkflow(tableCount: number, extent: Extent, options: TestOptions): void {
   void describe(`the console carries the workflow with ${tableCount} tables`, options, () => {
     let platform: TestPlatform;
     let source: FollowedSource;
@@ -224,6 +227,7 @@ export function describeWorkflow(tableCount: number, options: TestOptions, { che
       await shows('Apply this script there.', developer);
     });
 
+    if (extent === 'first request') return;
     step('a new column stops the refresh, until the admin completes the downloaded rules', async () => {
       await source.sql(`${MIGRATION}; UPDATE users SET phone = '+47 5555 0100'`);
       const hasArrived = async () => (await sql('prod', 'SELECT count(phone) FROM users').catch(String)) === '60';
@@ -260,7 +264,7 @@ export function describeWorkflow(tableCount: number, options: TestOptions, { che
       await shows('public.users.city: from constant to keep');
       await assertReadable(admin, 'Rules unmasking');
       assert.equal(await sql('safe', 'SELECT count(DISTINCT city) FROM users'), '1');
-      if (!checksEveryPage) return press('Cancel');
+      if (extent === 'all steps') return press('Cancel');
       await activate(admin.getByLabel('from constant to keep'), 'Space');
       await activate(admin.getByRole('dialog').getByRole('button', { name: 'Accept and continue' }), 'Enter');
       await waitUntil(
@@ -350,7 +354,7 @@ export function describeWorkflow(tableCount: number, options: TestOptions, { che
       assert(existsSync(join(directory, 'backup', 'keyring')));
     });
 
-    if (!checksEveryPage) return;
+    if (extent === 'all steps') return;
     step('every page of both users is accessible in light and dark, and fits a narrow window', async () => {
       await branchSelector(admin).selectOption('prod');
       for (const [role, page] of Object.entries({ admin, developer })) {

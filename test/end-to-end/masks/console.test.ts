@@ -2,12 +2,13 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { noChromium } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { assertReadable, launchBrowser, openPage, visitPage } from '../platform/console-browser.ts';
 import { MARKER, MaskedShop } from './masked-shop.ts';
 
 test(
   'the console shows each column with its rule and a sample, and a stopped refresh, and cancels a job',
-  { skip: noChromium },
+  slow(noChromium),
   async (context) => {
     const [shop, browser] = await Promise.all([MaskedShop.start(), launchBrowser()]);
     context.after(() => Promise.all([browser.close(), shop.destroy()]));

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { writeFileSync } from 'node:fs';
 import { after, before, test } from 'node:test';
 import type { ReviewAnswer } from '../../../src/api/v2/merges.ts';
+import { slow } from '../../extent.ts';
 import { MaskedShop, SHOP_RULES } from './masked-shop.ts';
 
 let shop: MaskedShop;
@@ -61,7 +62,7 @@ test('seed rows from a subtransaction, a redacted secret and a masked value are 
   }
 });
 
-test('a script that quotes a masked value needs a resolution', async () => {
+test('a script that quotes a masked value needs a resolution', slow(), async () => {
   const sql = `UPDATE users SET plan = 'free' WHERE email = '${await shop.sql('safe', 'SELECT min(email) FROM users')}'`;
   const number = await request('quoted', sql);
   writeFileSync(`${shop.rulesPath}.sql`, sql);

@@ -6,6 +6,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
 import { promisify } from 'node:util';
+import { slow } from '../../extent.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { REPOSITORY, shellBlocks } from '../../harness/shell-blocks.ts';
@@ -30,7 +31,7 @@ async function start(context: TestContext) {
   return { source, platform, run, urlOf };
 }
 
-test("the README's commands give a developer a masked branch of an outside database", async (context) => {
+test("the README's commands give a developer a masked branch of an outside database", slow(), async (context) => {
   const { platform, run, urlOf } = await start(context);
   await run(...shellBlocks('README.md', 'Production data without the personal data'));
   const ada = await urlOf('ada');

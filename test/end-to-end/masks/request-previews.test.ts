@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import type { RequestPreview } from '../../../src/api/v2/rehearsal/request-previews.ts';
+import { slow } from '../../extent.ts';
 import { Agent } from '../agents/agent.ts';
 import { MARKER, MaskedShop } from './masked-shop.ts';
 
@@ -10,7 +11,6 @@ let shop: MaskedShop;
 before(async () => {
   shop = await MaskedShop.start();
   await shop.cli('branches restrict main');
-  await shop.mask();
 });
 after(() => shop?.destroy());
 
@@ -24,7 +24,8 @@ function changeOf({ schema_statements: statements, tables, conflict_count: confl
   return { statements, tables, conflictCount };
 }
 
-test("the preview of a masked branch's child omits its rows, as the review does", async () => {
+test("the preview of a masked branch's child omits its rows, as the review does", slow(), async () => {
+  await shop.mask();
   const key = await shop.cli('api-keys create agent --sandbox safe');
   await using agent = await Agent.overHttp(`http://127.0.0.1:${shop.platform.httpPort}`, key);
   await agent.call('create_branch', { branchName: 'work' });
@@ -64,5 +65,9 @@ test("the author of a schema-only branch sees its change, and learns nothing abo
     /users.email .*dropped[^]*must be resolved first: change your branch/,
   );
   assert.equal((JSON.parse(await shop.cli('branches list -o json', key)) as unknown[]).length, 2);
-  assert.match(await shop.failure('merge-requests preview 1', key), /does not exist/);
+  await shop.cli('branches create other --parent empty');
+  const { number } = JSON.parse(await shop.cli('merge-requests create other --title other -o json')) as {
+    number: number;
+  };
+  assert.match(await shop.failure(`merge-requests preview ${number}`, key), /does not exist/);
 });

@@ -61,6 +61,7 @@ void describe('a masked branch for each developer', () => {
       /ssn[^]*dropped or renamed columns[^]*masks suggest main --file/,
     );
     assert.match(await shop.cli('status'), /safe: data from .*FAILED/);
+    assert.match(await shop.cli('masks status dev'), /rules for 1 column: stratadb\.public\.users\.ssn\n/);
     assert.match(await shop.failure('doctor'), /masked branch safe/);
     assert.match(await shop.failure('masks check RULES'), /masks\.yaml:\d+: .*ssn/);
     assert.match(await shop.cli('masks suggest --file RULES'), /added 1 rule[^]*users\.ssn: hash/);

@@ -132,7 +132,10 @@ export class FollowedDatabase implements AsyncDisposable {
   }
 
   async until(what: string, isTrue: () => boolean | Promise<boolean>): Promise<void> {
-    for (const deadlineMs = Date.now() + WAIT_MS; !(await isTrue()); await sleep(25)) {
+    // Most conditions open a session, so a pause after each leaves the CPU to the engine.
+    const pause = (askedAtMs: number) => sleep(Math.min(250, 25 + 3 * (Date.now() - askedAtMs)));
+    const deadlineMs = Date.now() + WAIT_MS;
+    for (let askedAtMs = Date.now(); !(await isTrue()); await pause(askedAtMs), askedAtMs = Date.now()) {
       const isStuck = this.errors.length > 20 && new Set(this.errors.slice(-20)).size === 1;
       if (Date.now() < deadlineMs && !isStuck) continue;
       const { progress, halt, log, errors } = this;

@@ -1,6 +1,7 @@
 /** Tests that GRANT does not force a long snapshot, and that the DDL which looks like it still restarts a copy. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
+import { slowIf } from '../../../../test/extent.ts';
 import { EnginePair } from '../../../../test/harness/follow/engine-pair.ts';
 import { GATE, stopAtGate } from '../../../../test/harness/follow/gate.ts';
 
@@ -9,7 +10,8 @@ before(async () => void (pair = await EnginePair.create()));
 after(() => pair?.[Symbol.asyncDispose]());
 
 const WAITING = `SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND NOT granted`;
-const ROWS = 4_000;
+/** Each row takes a page, so the table has three ranges. */
+const ROWS = 2_200;
 const BIG = `CREATE TABLE big (id int PRIMARY KEY CHECK (id <> ${ROWS} OR ${GATE}), v char(500)) WITH (fillfactor = 10);
   INSERT INTO big SELECT generate_series(1, ${ROWS}), ''`;
 
@@ -21,7 +23,7 @@ const GRANTS = [
 ] as const;
 
 for (const [i, [what, starts]] of GRANTS.entries()) {
-  test(`a first copy stays in ranges beside GRANT ${what}`, async () => {
+  test(`a first copy stays in ranges beside GRANT ${what}`, slowIf(i % 2 === 1), async () => {
     await using followed = await pair.database(`granted_${i}`, BIG);
     const grant = `GRANT ${what} TO app; UPDATE big SET v = md5(v) WHERE id = 1`;
     const gate = await stopAtGate(followed, ROWS, () => followed.start());
@@ -47,42 +49,50 @@ const DISGUISED = {
 };
 
 for (const [name, change] of Object.entries(DISGUISED)) {
-  test(`a copy gives way to DDL that looks like GRANT, and misses none of its changes: ${name}`, async () => {
-    await using followed = await pair.database(name, BIG);
-    const first = await stopAtGate(followed, ROWS, () => followed.start());
-    await followed.inSource('GRANT ALL ON big TO app');
-    await first.query(`SELECT pg_advisory_unlock(${ROWS}); SELECT pg_advisory_lock(${ROWS})`);
-    await followed.until('the copy starts again', async () => (await followed.inTarget(WAITING)) === '1');
-    const holders = `SELECT count(*), count(backend_xmin) FROM pg_locks JOIN pg_stat_activity USING (pid)
+  test(
+    `a copy gives way to DDL that looks like GRANT, and misses none of its changes: ${name}`,
+    slowIf(name === 'renamed'),
+    async () => {
+      await using followed = await pair.database(name, BIG);
+      const first = await stopAtGate(followed, ROWS, () => followed.start());
+      await followed.inSource('GRANT ALL ON big TO app');
+      await first.query(`SELECT pg_advisory_unlock(${ROWS}); SELECT pg_advisory_lock(${ROWS})`);
+      await followed.until('the copy starts again', async () => (await followed.inTarget(WAITING)) === '1');
+      const holders = `SELECT count(*), count(backend_xmin) FROM pg_locks JOIN pg_stat_activity USING (pid)
       WHERE relation = 'big'::regclass`;
-    await followed.until('it has a lock, and no snapshot', async () => (await followed.inSource(holders)) === '1|0');
-    await followed.inSource(change);
-    await first.end();
-    await followed.settle();
-    await followed.assertSame();
-    assert.deepEqual(followed.errors, []);
-  });
+      await followed.until('it has a lock, and no snapshot', async () => (await followed.inSource(holders)) === '1|0');
+      await followed.inSource(change);
+      await first.end();
+      await followed.settle();
+      await followed.assertSame();
+      assert.deepEqual(followed.errors, []);
+    },
+  );
 }
 
 for (const name of ['id', 'v']) {
-  test(`a copy misses no change while the column ${name} has swapped its name with another`, async () => {
-    const setup = `CREATE TABLE a (id int PRIMARY KEY, v text, w int); INSERT INTO a VALUES (1, '', 2), (2, '', 1);
+  test(
+    `a copy misses no change while the column ${name} has swapped its name with another`,
+    slowIf(name === 'v'),
+    async () => {
+      const setup = `CREATE TABLE a (id int PRIMARY KEY, v text, w int); INSERT INTO a VALUES (1, '', 2), (2, '', 1);
       ${BIG}; ALTER TABLE big ADD w int DEFAULT 7`;
-    await using followed = await pair.database(`swapped_${name}`, setup);
-    const gate = await stopAtGate(followed, ROWS, () => followed.start());
-    await followed.until('a table is complete', async () => (await followed.inTarget('TABLE a')) !== '');
-    const file = () => followed.inTarget(`SELECT pg_relation_filenode('a')`);
-    const [before, key] = [await file(), name === 'id' ? 'w' : 'id'];
-    for (const table of ['a', 'big']) {
-      const swap = [`${name} TO x`, `w TO ${name}`, 'x TO w'].map((each) => `ALTER TABLE ${table} RENAME ${each};`);
-      const update = `UPDATE ${table} SET v = '5' WHERE ${key} IN (1, ${ROWS});`;
-      await followed.inSource([...swap, update, ...swap].join(''));
-    }
-    await gate.end();
-    await followed.settle();
-    await followed.assertSame();
-    assert.deepEqual([await file(), followed.errors], [before, []]);
-  });
+      await using followed = await pair.database(`swapped_${name}`, setup);
+      const gate = await stopAtGate(followed, ROWS, () => followed.start());
+      await followed.until('a table is complete', async () => (await followed.inTarget('TABLE a')) !== '');
+      const file = () => followed.inTarget(`SELECT pg_relation_filenode('a')`);
+      const [before, key] = [await file(), name === 'id' ? 'w' : 'id'];
+      for (const table of ['a', 'big']) {
+        const swap = [`${name} TO x`, `w TO ${name}`, 'x TO w'].map((each) => `ALTER TABLE ${table} RENAME ${each};`);
+        const update = `UPDATE ${table} SET v = '5' WHERE ${key} IN (1, ${ROWS});`;
+        await followed.inSource([...swap, update, ...swap].join(''));
+      }
+      await gate.end();
+      await followed.settle();
+      await followed.assertSame();
+      assert.deepEqual([await file(), followed.errors], [before, []]);
+    },
+  );
 }
 
 test('a later copy keeps its ranges after a GRANT on the schema', async () => {

@@ -4,6 +4,7 @@ import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { zstdDecompressSync } from 'node:zlib';
+import { slow, slowIf } from '../../../../test/extent.ts';
 import { EnginePair, type FollowedDatabase } from '../../../../test/harness/follow/engine-pair.ts';
 import { GATE, stopAtGate } from '../../../../test/harness/follow/gate.ts';
 import { seededRandom } from '../../../sharding/plan/random-statements.test-data.ts';
@@ -37,69 +38,77 @@ async function awaitReleasedWal(followed: FollowedDatabase): Promise<void> {
 }
 
 for (const when of ['first', 'later']) {
-  test(`a stalled ${when} copy holds no snapshot and no WAL, and resumes without reading its ranges again`, async () => {
-    const setup = `CREATE TABLE small (id int PRIMARY KEY, v text); CREATE TABLE private (v text)`;
-    await using followed = await pair.database(when, when === 'first' ? `${setup}; ${GATED}` : setup);
-    followed.exclusions = { schemas: [], tables: [{ schema: 'public', name: 'private' }], extensions: [] };
-    if (when === 'later') {
+  test(
+    `a stalled ${when} copy holds no snapshot and no WAL, and resumes without reading its ranges again`,
+    slowIf(when === 'later'),
+    async () => {
+      const setup = `CREATE TABLE small (id int PRIMARY KEY, v text); CREATE TABLE private (v text)`;
+      await using followed = await pair.database(when, when === 'first' ? `${setup}; ${GATED}` : setup);
+      followed.exclusions = { schemas: [], tables: [{ schema: 'public', name: 'private' }], extensions: [] };
+      if (when === 'later') {
+        followed.start();
+        await followed.settle();
+      }
+      const gate = await stopAtGate(followed, ROWS, () =>
+        when === 'first' ? followed.start() : followed.inSource(GATED),
+      );
+      await followed.inSource('CREATE INDEX CONCURRENTLY ON small (v)');
+      await followed.inSource(`INSERT INTO small SELECT i, repeat('it''s', 300) FROM generate_series(1, 15000) AS i;
+      INSERT INTO private VALUES ('hunter2'); UPDATE big SET id = -id WHERE id IN (1, 15000); DELETE FROM big WHERE id = 2`);
+      await awaitReleasedWal(followed);
+      const parts = await followed.inTarget(`SELECT value FROM strata_follow.state WHERE key ~ '^scratch spool .*#'`);
+      const spooled = parts
+        .split('\n')
+        .map((part) => zstdDecompressSync(Buffer.from(part, 'base64')))
+        .join('');
+      assert.deepEqual([spooled.includes(`it''s`), spooled.includes('hunter2')], [true, false]);
+      await followed.stop();
+      await gate.end();
+
+      const pagesRead = async (): Promise<number> => {
+        const sessions = `SELECT count(*) FROM pg_stat_activity WHERE application_name ~ 'strata'`;
+        await followed.until('its sessions end', async () => (await followed.inSource(sessions)) === '0');
+        return Number(await followed.inSource(`SELECT pg_stat_get_blocks_fetched('big'::regclass)`));
+      };
+      await followed.inSource('VACUUM ANALYZE big');
+      const pagesBefore = await pagesRead();
       followed.start();
       await followed.settle();
-    }
-    const gate = await stopAtGate(followed, ROWS, () =>
-      when === 'first' ? followed.start() : followed.inSource(GATED),
-    );
-    await followed.inSource('CREATE INDEX CONCURRENTLY ON small (v)');
-    await followed.inSource(`INSERT INTO small SELECT i, repeat('it''s', 300) FROM generate_series(1, 15000) AS i;
-      INSERT INTO private VALUES ('hunter2'); UPDATE big SET id = -id WHERE id IN (1, 15000); DELETE FROM big WHERE id = 2`);
-    await awaitReleasedWal(followed);
-    const parts = await followed.inTarget(`SELECT value FROM strata_follow.state WHERE key ~ '^scratch spool .*#'`);
-    const spooled = parts
-      .split('\n')
-      .map((part) => zstdDecompressSync(Buffer.from(part, 'base64')))
-      .join('');
-    assert.deepEqual([spooled.includes(`it''s`), spooled.includes('hunter2')], [true, false]);
-    await followed.stop();
-    await gate.end();
-
-    const pagesRead = async (): Promise<number> => {
-      const sessions = `SELECT count(*) FROM pg_stat_activity WHERE application_name ~ 'strata'`;
-      await followed.until('its sessions end', async () => (await followed.inSource(sessions)) === '0');
-      return Number(await followed.inSource(`SELECT pg_stat_get_blocks_fetched('big'::regclass)`));
-    };
-    await followed.inSource('VACUUM ANALYZE big');
-    const pagesBefore = await pagesRead();
-    followed.start();
-    await followed.settle();
-    const scratch = `SELECT count(*) FROM strata_follow.state WHERE key ^@ 'scratch '`;
-    await followed.until('the scratch rows are deleted', async () => (await followed.inTarget(scratch)) === '0');
-    await followed.stop();
-    const pageCount = Number(await followed.inSource(`SELECT pg_relation_size('big') / 8192`));
-    // Postgres 13 has no TID range scan, and counts a fetch for each possible location of a page.
-    const fetchesPerPage = (await followed.inSource('SHOW server_version')).startsWith('13') ? 292 : 1;
-    assert((await pagesRead()) - pagesBefore < 0.8 * pageCount * fetchesPerPage);
-    await followed.inSource('DROP TABLE private');
-    await followed.assertSame();
-    assert.deepEqual(followed.errors, []);
-  });
+      const scratch = `SELECT count(*) FROM strata_follow.state WHERE key ^@ 'scratch '`;
+      await followed.until('the scratch rows are deleted', async () => (await followed.inTarget(scratch)) === '0');
+      await followed.stop();
+      const pageCount = Number(await followed.inSource(`SELECT pg_relation_size('big') / 8192`));
+      // Postgres 13 has no TID range scan, and counts a fetch for each possible location of a page.
+      const fetchesPerPage = (await followed.inSource('SHOW server_version')).startsWith('13') ? 292 : 1;
+      assert((await pagesRead()) - pagesBefore < 0.8 * pageCount * fetchesPerPage);
+      await followed.inSource('DROP TABLE private');
+      await followed.assertSame();
+      assert.deepEqual(followed.errors, []);
+    },
+  );
 }
 
-test('a first copy keeps its finished tables, and finishes, although privileges are granted meanwhile', async () => {
-  await using followed = await pair.database('granting', `CREATE TABLE a (id int PRIMARY KEY); ${GATED}`);
-  const gate = await stopAtGate(followed, ROWS, () => followed.start());
-  const file = `SELECT pg_relation_filenode('a')`;
-  const copiedFile = await followed.inTarget(file);
-  await followed.inSource('INSERT INTO a VALUES (1); GRANT CREATE ON SCHEMA public TO PUBLIC');
-  await gate.end();
-  await followed.until('the copy ends', async () => {
-    await followed.inSource(`GRANT ALL ON big TO app; UPDATE big SET v = md5(v) WHERE id = 1`);
-    return followed.isCopied;
-  });
-  await followed.settle();
-  await followed.assertSame();
-  assert.deepEqual([await followed.inTarget(file), followed.log, followed.errors], [copiedFile, [], []]);
-});
+test(
+  'a first copy keeps its finished tables, and finishes, although privileges are granted meanwhile',
+  slow(),
+  async () => {
+    await using followed = await pair.database('granting', `CREATE TABLE a (id int PRIMARY KEY); ${GATED}`);
+    const gate = await stopAtGate(followed, ROWS, () => followed.start());
+    const file = `SELECT pg_relation_filenode('a')`;
+    const copiedFile = await followed.inTarget(file);
+    await followed.inSource('INSERT INTO a VALUES (1); GRANT CREATE ON SCHEMA public TO PUBLIC');
+    await gate.end();
+    await followed.until('the copy ends', async () => {
+      await followed.inSource(`GRANT ALL ON big TO app; UPDATE big SET v = md5(v) WHERE id = 1`);
+      return followed.isCopied;
+    });
+    await followed.settle();
+    await followed.assertSame();
+    assert.deepEqual([await followed.inTarget(file), followed.log, followed.errors], [copiedFile, [], []]);
+  },
+);
 
-test('a table that is truncated all the time does not hold back schema changes', async () => {
+test('a table that is truncated all the time does not hold back schema changes', slow(), async () => {
   await using followed = await pair.database('truncating', 'CREATE TABLE t (id serial PRIMARY KEY)');
   followed.start();
   await followed.settle();

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { slowIf } from '../../../../test/extent.ts';
 import { EnginePair } from '../../../../test/harness/follow/engine-pair.ts';
 
 const SETUP = `CREATE EXTENSION lo; CREATE TABLE keyless AS SELECT 0 AS n; SELECT lo_from_bytea(77, int4send(0));
@@ -24,13 +25,15 @@ const CASES = {
   keyless: ['UPDATE keyless SET n = n + 1; REFRESH MATERIALIZED VIEW CONCURRENTLY m', HAS_VIEW],
   refreshed: ['REFRESH MATERIALIZED VIEW m', HAS_VIEW],
 };
+/** Variants of the cases beside them. */
+const SLOW_CASES = ['appended', 'middle', 'pages', 'replaced', 'keyless'];
 
 let pair: EnginePair;
 before(async () => void (pair = await EnginePair.create()));
 after(() => pair?.[Symbol.asyncDispose]());
 
 for (const [name, [write, invariant]] of Object.entries(CASES)) {
-  test(`every commit of the branch is a moment of the source: ${name}`, async () => {
+  test(`every commit of the branch is a moment of the source: ${name}`, slowIf(SLOW_CASES.includes(name)), async () => {
     await using followed = await pair.database(name, SETUP);
     if (name === 'overwritten') followed.scheduleMs = 100;
     if (name === 'pages' || name === 'truncated')

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { slow, slowIf } from '../../../../test/extent.ts';
 import { EnginePair } from '../../../../test/harness/follow/engine-pair.ts';
 
 let pair: EnginePair;
@@ -23,35 +24,39 @@ const CASES = [
 ] as const;
 
 for (const [name, rowCount, refresh, pauseMs] of CASES) {
-  test(`the branch advances in whole moments beside constant refreshes: ${name}`, async () => {
-    await using followed = await pair.database(name, setup(rowCount));
-    followed.scheduleMs = 5_000;
-    followed.start();
-    await followed.settle();
-    const [writer, stop, seen] = [await followed.connectSource(), new AbortController(), new Set<string>()];
-    const writing = (async () => {
-      for (; !stop.signal.aborted; await sleep(pauseMs)) await writer.query(`UPDATE t SET n = n + 1; ${refresh}`);
-    })();
-    try {
-      await followed.until('the branch advances', async () => {
-        // On a busy machine, plain refreshes can leave no time for a copy.
-        const isExcused = () => name !== 'large_concurrent' && followed.progress!.deviations!.length > 0;
-        const [wasExcused, state] = [isExcused(), await followed.inTarget(STATE)];
-        if (wasExcused || isExcused()) return false;
-        assert.match(state, /\|2$/);
-        return seen.add(state).size > 4;
-      });
-    } finally {
-      stop.abort();
-      await writing;
-    }
-    await followed.cutover();
-    const rows = 'SELECT count(*), sum(hashtext(m::text)), (TABLE other) FROM m';
-    assert.deepEqual(
-      [await followed.inTarget(rows), followed.log, followed.errors],
-      [await followed.inSource(rows), [], []],
-    );
-  });
+  test(
+    `the branch advances in whole moments beside constant refreshes: ${name}`,
+    slowIf(name !== 'large_concurrent'),
+    async () => {
+      await using followed = await pair.database(name, setup(rowCount));
+      followed.scheduleMs = 5_000;
+      followed.start();
+      await followed.settle();
+      const [writer, stop, seen] = [await followed.connectSource(), new AbortController(), new Set<string>()];
+      const writing = (async () => {
+        for (; !stop.signal.aborted; await sleep(pauseMs)) await writer.query(`UPDATE t SET n = n + 1; ${refresh}`);
+      })();
+      try {
+        await followed.until('the branch advances', async () => {
+          // On a busy machine, plain refreshes can leave no time for a copy.
+          const isExcused = () => name !== 'large_concurrent' && followed.progress!.deviations!.length > 0;
+          const [wasExcused, state] = [isExcused(), await followed.inTarget(STATE)];
+          if (wasExcused || isExcused()) return false;
+          assert.match(state, /\|2$/);
+          return seen.add(state).size > 4;
+        });
+      } finally {
+        stop.abort();
+        await writing;
+      }
+      await followed.cutover();
+      const rows = 'SELECT count(*), sum(hashtext(m::text)), (TABLE other) FROM m';
+      assert.deepEqual(
+        [await followed.inTarget(rows), followed.log, followed.errors],
+        [await followed.inSource(rows), [], []],
+      );
+    },
+  );
 }
 
 test('a view that stays locked stops delaying the tables, and is reported until it has caught up', async () => {
@@ -84,7 +89,7 @@ test('a new unique index on a view is built on the rows of the same moment', asy
   await followed.assertSame();
 });
 
-test('after a slow copy of a view, only its next refresh pauses the branch, until a cutover', async () => {
+test('after a slow copy of a view, only its next refresh pauses the branch, until a cutover', slow(), async () => {
   await using followed = await pair.database('paced', setup(1500));
   Object.assign(followed, { scheduleMs: undefined });
   followed.start();

@@ -1,6 +1,7 @@
 /** Tests that the branch stores the source's values, where computing or checking them again would give others. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
+import { slow } from '../../../../test/extent.ts';
 import { EnginePair } from '../../../../test/harness/follow/engine-pair.ts';
 import { dropFollowState, ROW_INDEXES } from '../../../compute/admin/follow-state.ts';
 import { TargetSession } from '../target/session.ts';
@@ -63,7 +64,7 @@ test('a materialized view takes given rows, and keeps its definition', async () 
   assert.deepEqual((await client.query('TABLE v')).rows, [{ n: 1 }]);
 });
 
-test('changes to a table without a key read few rows, by an index that dumps and children lack', async () => {
+test('changes to a table without a key read few rows, by an index that dumps and children lack', slow(), async () => {
   await using followed = await pair.database(
     'keyless',
     `CREATE TYPE mood AS ENUM ('ok'); CREATE TYPE two AS (a int, b json);

@@ -1,6 +1,7 @@
 /** Follows roles, owners and privileges between two stock servers, and compares the catalogs. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { slowIf } from '../../../../test/extent.ts';
 import { EnginePair, type FollowedDatabase } from '../../../../test/harness/follow/engine-pair.ts';
 
 const COPIED = `!~ '^(pg_|strata_|owner$|postgres$)'`;
@@ -73,18 +74,22 @@ async function assertSame(followed: FollowedDatabase): Promise<void> {
 }
 
 for (const version of [15, 17]) {
-  test(`the roles, owners and privileges of Postgres ${version} arrive, and so do later changes`, async () => {
-    await using pair = await EnginePair.create({ version });
-    await using followed = await follow(pair, 'kinds', EVERY_KIND);
-    await assertSame(followed);
-    const oid = await followed.inTarget(`SELECT 'staff'::regrole::oid`);
-    for (const sql of LATER) {
-      await followed.inSource(sql, 'postgres');
+  test(
+    `the roles, owners and privileges of Postgres ${version} arrive, and so do later changes`,
+    slowIf(version === 15),
+    async () => {
+      await using pair = await EnginePair.create({ version });
+      await using followed = await follow(pair, 'kinds', EVERY_KIND);
       await assertSame(followed);
-    }
-    assert.equal(await followed.inTarget(`SELECT 'ann'::regrole::oid`), oid);
-    assert.doesNotMatch(followed.log.join(), /strategy/);
-  });
+      const oid = await followed.inTarget(`SELECT 'staff'::regrole::oid`);
+      for (const sql of LATER) {
+        await followed.inSource(sql, 'postgres');
+        await assertSame(followed);
+      }
+      assert.equal(await followed.inTarget(`SELECT 'ann'::regrole::oid`), oid);
+      assert.doesNotMatch(followed.log.join(), /strategy/);
+    },
+  );
 }
 
 test('no role gets more than a project owner has, and the notes name what is left out', async () => {

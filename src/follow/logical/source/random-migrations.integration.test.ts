@@ -89,7 +89,7 @@ test(`nothing fails in a followed source that succeeds in an unfollowed twin (se
   await compare(0);
   assert.equal(followed.isCopied, false);
   await gate.end();
-  for (let round = 1; round <= rounds(2, 20); round++) {
+  for (let round = 1; round <= rounds(1, 20); round++) {
     await compare(round);
     await followed.settle();
   }

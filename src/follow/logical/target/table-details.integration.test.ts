@@ -1,10 +1,11 @@
 /** Tests the properties of tables that a restored dump would lose. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { slowIf } from '../../../../test/extent.ts';
 import { EnginePair } from '../../../../test/harness/follow/engine-pair.ts';
 
 for (const version of [15, 18]) {
-  test(`Postgres ${version}`, async (t) => {
+  test(`Postgres ${version}`, slowIf(version === 15), async (t) => {
     await using pair = await EnginePair.create({ version });
 
     await t.test('a table that inherits keeps the order of its generated columns', async () => {

@@ -4,10 +4,11 @@ import { spawnSync } from 'node:child_process';
 import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { after, afterEach, before, test } from 'node:test';
+import { after, afterEach, before, describe, test } from 'node:test';
 import type { FollowMethod } from '../../../src/api/follow/follower.ts';
 import type { Follow } from '../../../src/api/v2/follow/follows.ts';
 import { CertificateAuthority, makeRoot } from '../../../src/base/trust/certificate-authority.ts';
+import { slowIf } from '../../extent.ts';
 import { runCommand } from '../../harness/cli.ts';
 import { FollowedSource, SOURCE_PASSWORD } from '../../harness/follow/followed-source.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
@@ -16,7 +17,13 @@ import { failure, FollowedProject, request } from './followed-platform.ts';
 const NEW_PASSWORD = 'another source s3cret';
 const ITEMS = `SELECT string_agg(item, ',' ORDER BY id) FROM orders`;
 
-export function testLifecycle(method: FollowMethod): void {
+for (const method of ['logical', 'physical'] as const) {
+  void describe(`a branch that follows by the ${method} method`, slowIf(method === 'physical'), () =>
+    testLifecycle(method),
+  );
+}
+
+function testLifecycle(method: FollowMethod): void {
   let platform: TestPlatform;
   let source: FollowedSource;
   let prod: FollowedProject;
