@@ -1,6 +1,7 @@
 /** What `strata dev` does: it finds the database branch, updates the env file, and runs the user's program. */
 import { relative, resolve } from 'node:path';
 import { verifiedUri } from '../../api/client/verified-uri.ts';
+import { branchParams } from '../../api/v2/client-helpers.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatFields } from '../../base/format.ts';
 import { programEnvironment } from '../../library/environment/program-environment.ts';
@@ -100,7 +101,14 @@ async function switchDatabase(
   const driver = options.driver ?? settings.driver ?? 'psql';
   // The repository names a role of the shared platform too.
   const role = options.role ?? (platform.isDevelopmentPlatform ? undefined : settings.role);
-  const plainUri = await branchUri(scope, branch, driver, role);
+  const plainUri = await branchUri(scope, branch, driver, role).catch(async (error: unknown) => {
+    // The role may have no password in the base. A new one affects only this person's branch.
+    const isUnknown = error instanceof CliError && error.code === 'CONFLICT' && error.message.includes('set with SQL');
+    if (role === undefined || !isUnknown) throw error;
+    const route = 'POST /projects/:project/branches/:branch/roles/:role/reset_password';
+    await api.waitFor((await api.request(route, { ...branchParams(branch), role })).operations);
+    return branchUri(scope, branch, driver, role);
+  });
   const caFile = await caFileFor(context, api, plainUri, { driver, caFile: options.caFile });
   // A slow hook continues in the background, and must not overwrite the result of a later checkout.
   if (options.fromHook && (await currentBranch(worktree)) !== gitBranch) return undefined;

@@ -74,7 +74,7 @@ describe('strata dev', { skip: noGit }, () => {
       'json',
     );
     assert.match(created.stdout, /"role_name": ?"app"/);
-    await assert.rejects(dev(ina, '--role', 'nobody'), /role "?nobody"? does not exist/);
+    await assert.rejects(dev(ina, '--role', 'nobody'), /has no role \\"nobody/);
   });
 
   test('people who share a key get different databases, and a sandbox key keeps its limits', async () => {
