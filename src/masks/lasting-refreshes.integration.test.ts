@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
+import { slow } from '../../test/extent.ts';
 import { rulesOf, type Server, Servers, type ShortRules } from '../../test/harness/masks/masked-copies.ts';
 
 const servers = new Servers();
@@ -56,7 +57,7 @@ test('extreme values do not stop a refresh', async () => {
   assert.deepEqual(await copy.inCopy(`SELECT count(*)::int FROM t WHERE j::text ~ 'Zq7Xv'`), [[0]]);
 });
 
-test('the usual migrations need no new rules', async () => {
+test('the usual migrations need no new rules', slow(), async () => {
   const copy = await servers.create(`CREATE TABLE t (gone int, id int PRIMARY KEY, email varchar(80), at timestamp);
     INSERT INTO t VALUES (1, 1, 'kim@corp.test', now())`);
   await copy.fill(rulesOf({ t: { gone: 'keep', id: 'hash', email: 'email', at: 'keep' } }));

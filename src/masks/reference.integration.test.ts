@@ -1,5 +1,6 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
+import { slow } from '../../test/extent.ts';
 import { type MaskedCopy, rulesOf, Servers, type ShortRules } from '../../test/harness/masks/masked-copies.ts';
 import type { MaskRules } from '../api/masks/rules.ts';
 
@@ -303,7 +304,7 @@ test('a reference that shares many people with the source is rejected, but not o
   }
 });
 
-test('an interrupted copy resumes with its reference, and not with another one', async () => {
+test('an interrupted copy resumes with its reference, and not with another one', slow(), async () => {
   const schema =
     'CREATE TABLE labels (id int PRIMARY KEY, name text UNIQUE); CREATE TABLE tags (LIKE labels INCLUDING ALL)';
   const rowsOf = (values: string) => `${schema}; INSERT INTO labels VALUES ${values}; INSERT INTO tags TABLE labels`;

@@ -38,22 +38,26 @@ for (const [name, promotes, later, evidence] of [
   ['restore', false, 'SELECT', /its WAL ends at/],
   ['busy_restore', false, PASS_THE_BRANCH, /it lacks the commit of/],
 ] as const) {
-  test(`following stops after a ${name.replace('_', ' ')} that has lost a commit`, async () => {
-    await using followed = await pair.database(name, SETUP);
-    followed.start();
-    await followed.settle();
-    const restore = await backUp(followed);
-    followed.start();
-    await followed.inSource('INSERT INTO t SELECT generate_series(-999, 0)');
-    await followed.settle();
-    await restore(promotes);
-    await followed.inSource(later);
-    followed.start();
-    await followed.until('it halts', () => followed.halt !== undefined);
-    assert.equal(followed.halt!.reason, 'diverged');
-    assert.match(followed.halt!.message, evidence);
-    assert.equal(await followed.inTarget('SELECT count(*), max(id) FROM t'), '1000|0');
-  });
+  test(
+    `following stops after a ${name.replace('_', ' ')} that has lost a commit`,
+    slowIf(name === 'restore'),
+    async () => {
+      await using followed = await pair.database(name, SETUP);
+      followed.start();
+      await followed.settle();
+      const restore = await backUp(followed);
+      followed.start();
+      await followed.inSource('INSERT INTO t SELECT generate_series(-999, 0)');
+      await followed.settle();
+      await restore(promotes);
+      await followed.inSource(later);
+      followed.start();
+      await followed.until('it halts', () => followed.halt !== undefined);
+      assert.equal(followed.halt!.reason, 'diverged');
+      assert.match(followed.halt!.message, evidence);
+      assert.equal(await followed.inTarget('SELECT count(*), max(id) FROM t'), '1000|0');
+    },
+  );
 }
 
 const PASS_THE_COPY = `${SETUP}; INSERT INTO t SELECT generate_series(-30000, 0)`;

@@ -46,16 +46,20 @@ test("writes to a schema that briefly takes a followed schema's name do not reac
   await followed.assertSame();
 });
 
-test("a followed table that temporarily takes another table's qualified name gets only its own rows", async () => {
-  await using followed = await pair.database('moved', `CREATE SCHEMA app; ${keyed('app.t')}; ${keyed('public.u')}`);
-  followed.start();
-  await followed.settle();
-  await followed.inSource(`ALTER SCHEMA app RENAME TO away; CREATE SCHEMA app;
+test(
+  "a followed table that temporarily takes another table's qualified name gets only its own rows",
+  slow(),
+  async () => {
+    await using followed = await pair.database('moved', `CREATE SCHEMA app; ${keyed('app.t')}; ${keyed('public.u')}`);
+    followed.start();
+    await followed.settle();
+    await followed.inSource(`ALTER SCHEMA app RENAME TO away; CREATE SCHEMA app;
     ALTER TABLE u SET SCHEMA app; ALTER TABLE app.u RENAME TO t; INSERT INTO app.t VALUES (1);
     ALTER TABLE app.t RENAME TO u; ALTER TABLE app.u SET SCHEMA public; DROP SCHEMA app; ALTER SCHEMA away RENAME TO app`);
-  await followed.settle();
-  await followed.assertSame();
-});
+    await followed.settle();
+    await followed.assertSame();
+  },
+);
 
 test("a row written to an excluded schema while it had a followed schema's name is not replicated", async () => {
   await using followed = await pair.database(

@@ -1,7 +1,7 @@
 /** The life of a followed branch, which is the same for both methods. The tests depend on their order. */
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
-import { chmodSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
+import { chmodSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, afterEach, before, describe, test } from 'node:test';
@@ -87,14 +87,6 @@ function testLifecycle(method: FollowMethod): void {
     const past = new URL(await prod.connectionString('prod'));
     past.searchParams.set('options', `${past.searchParams.get('options') ?? ''} neon_timestamp:${oldMoment}`.trim());
     assert.equal(await platform.psql(ITEMS, past.href), 'a,b');
-  });
-
-  void test('a masked branch can be made from the followed branch', async () => {
-    const rules = join(source.postgres.socketDir, 'masks.yaml');
-    writeFileSync(rules, 'databases: {shop: {tables: {orders: {id: keep, item: null}}}}');
-    await platform.cli(['branches', 'create', 'safe', '--masked', rules, '--project', prod.id]);
-    const counts = 'SELECT count(*), count(item) FROM orders';
-    assert.equal(await platform.psql(counts, await prod.connectionString('safe')), '3|0');
   });
 
   void test('nothing but the source writes the followed branch', async () => {

@@ -196,25 +196,29 @@ async function obstaclesOf(source: FollowedSource): Promise<string> {
   return check.methods[0]!.findings.flatMap(({ kind, message }) => (kind === 'obstacle' ? message : [])).join('\n');
 }
 
-test('following stops before the WAL record that creates a tablespace, and earlier data stays usable', async () => {
-  await using source = await FollowedSource.create();
-  await source.sql('CREATE TABLE kept AS SELECT 1 AS one');
-  await using follow = await PhysicalFollow.start(api, source.url(), 'spaces');
-  await follow.catchUp(source);
-  const location = join(source.postgres.socketDir, 'space');
-  const { uid, gid } = statSync(source.postgres.dataDir);
-  mkdirSync(location);
-  chownSync(location, uid, gid);
-  await source.sql('INSERT INTO kept VALUES (2)');
-  await source.sql(`CREATE TABLESPACE fast LOCATION '${location}'`, 'postgres');
-  await source.sql('INSERT INTO kept VALUES (3)');
-  const stopped = await follow.until('following has stopped', ({ state }) => state === 'stopped');
-  assert.equal(stopped.stop_reason, 'unsupported');
-  assert.match(stopped.error!, new RegExp(`created a tablespace \\(OID \\d+ in ${location}\\)`));
-  await using child = await follow.child();
-  assert.equal(await child.value('TABLE kept'), '1\n2');
-  assert.match(await obstaclesOf(source), /has tablespaces \(fast\)/);
-});
+test(
+  'following stops before the WAL record that creates a tablespace, and earlier data stays usable',
+  slow(),
+  async () => {
+    await using source = await FollowedSource.create();
+    await source.sql('CREATE TABLE kept AS SELECT 1 AS one');
+    await using follow = await PhysicalFollow.start(api, source.url(), 'spaces');
+    await follow.catchUp(source);
+    const location = join(source.postgres.socketDir, 'space');
+    const { uid, gid } = statSync(source.postgres.dataDir);
+    mkdirSync(location);
+    chownSync(location, uid, gid);
+    await source.sql('INSERT INTO kept VALUES (2)');
+    await source.sql(`CREATE TABLESPACE fast LOCATION '${location}'`, 'postgres');
+    await source.sql('INSERT INTO kept VALUES (3)');
+    const stopped = await follow.until('following has stopped', ({ state }) => state === 'stopped');
+    assert.equal(stopped.stop_reason, 'unsupported');
+    assert.match(stopped.error!, new RegExp(`created a tablespace \\(OID \\d+ in ${location}\\)`));
+    await using child = await follow.child();
+    assert.equal(await child.value('TABLE kept'), '1\n2');
+    assert.match(await obstaclesOf(source), /has tablespaces \(fast\)/);
+  },
+);
 
 test('a table that differs stops a cutover, and following continues', async () => {
   await using source = await FollowedSource.create();

@@ -4,7 +4,7 @@ import { randomInt } from 'node:crypto';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { DatabaseError } from 'pg';
-import { rounds, scaled } from '../../../../test/extent.ts';
+import { rounds, slow } from '../../../../test/extent.ts';
 import { EnginePair, type FollowedDatabase } from '../../../../test/harness/follow/engine-pair.ts';
 import { GATE, stopAtGate } from '../../../../test/harness/follow/gate.ts';
 import { seededRandom } from '../../../sharding/plan/random-statements.test-data.ts';
@@ -76,7 +76,7 @@ async function deploy(database: FollowedDatabase, seed: number): Promise<string[
   return failures;
 }
 
-test(`nothing fails in a followed source that succeeds in an unfollowed twin (seed ${SEED})`, scaled(), async () => {
+test(`nothing fails in a followed source that succeeds in an unfollowed twin (seed ${SEED})`, slow(), async () => {
   // Autovacuum yields only after a second.
   await using pair = await EnginePair.create({ settings: { autovacuum: 'off' } });
   await using followed = await pair.database('followed', SETUP);
@@ -89,7 +89,7 @@ test(`nothing fails in a followed source that succeeds in an unfollowed twin (se
   await compare(0);
   assert.equal(followed.isCopied, false);
   await gate.end();
-  for (let round = 1; round <= rounds(1, 20); round++) {
+  for (let round = 1; round <= rounds(2, 20); round++) {
     await compare(round);
     await followed.settle();
   }
