@@ -241,11 +241,12 @@ void describe('a cluster on several hosts serves branches and survives failures'
     assert.equal((await cluster.nodes()).length, cluster.processes.size - 1);
   });
 
-  test('no commit is lost when the pageserver is killed', () =>
+  test('no commit is lost when the pageserver is killed', slowIf(!hasNamespaces), () =>
     underLoad(async () => {
       await cluster.kill('pageserver-1');
       await cluster.start('pageserver-1');
-    }));
+    }),
+  );
 
   test('a pageserver whose disk is lost is replaced', slowIf(!hasNamespaces), async () => {
     await underLoad(async () => {

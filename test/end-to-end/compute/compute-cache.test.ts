@@ -8,10 +8,10 @@ import { slow } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { startWithSmallCache } from './small-cache.ts';
 
-const { platform, metric, isWithinLimit, areFilesWithinLimit, killPostgres, content } = await startWithSmallCache();
+suite('a compute works with a page cache smaller than its database', slow(), async () => {
+  const { platform, metric, isWithinLimit, areFilesWithinLimit, killPostgres, content } = await startWithSmallCache();
 
-suite('a compute works with a page cache smaller than its database', () => {
-  test('a full compute cache evicts new tables and indexes, but not unlogged ones', slow(), async () => {
+  test('a full compute cache evicts new tables and indexes, but not unlogged ones', async () => {
     const rows =
       'SELECT n, ARRAY[n % 1000] AS tags, point(n, n) AS at, md5(n::text) AS name ' +
       'FROM generate_series(1, 30000) n';

@@ -123,7 +123,7 @@ const canHideLocales =
 
 test(
   'a missing C.UTF-8 locale is reported with what to install',
-  { skip: !canHideLocales && 'only root can hide the locales' },
+  slow(!canHideLocales && 'only root can hide the locales'),
   async () => {
     const directory = mkdtempSync(join(tmpdir(), 'strata-no-locales-'));
     const start = [join(import.meta.dirname, '../../../bin/strata'), 'start', '--data-dir', join(directory, 'data')];
@@ -208,7 +208,7 @@ describe('an import from Postgres preserves the locale and encoding of text', { 
     });
   }
 
-  test('imported money values keep their amounts', { skip: noLocaleSources }, async () => {
+  test('imported money values keep their amounts', slow(noLocaleSources), async () => {
     const admin = await server.connect();
     await admin.query('CREATE DATABASE prices');
     await admin.query("ALTER DATABASE prices SET lc_monetary = 'de_DE'");

@@ -27,7 +27,7 @@ import {
 import { SAMPLES, UnpackedSample } from '../../stored-data/unpacked-sample.ts';
 
 const YEAR_HOURS = 365 * 24;
-/** The default suite opens every sample, but restarts only this one, and approves only its merge request. */
+/** The default suite opens every sample, but restarts only this one, and approves no merge request. */
 const LATEST = '0.19.0';
 const WRONG_PASSWORD = /password authentication failed/;
 
@@ -169,7 +169,7 @@ function testSample(name: string): void {
   });
 
   const requests = `/projects/${main.project}/merge_requests`;
-  if ((recorded.responses[requests] as { merge_requests: unknown[] } | undefined)?.merge_requests.length)
+  if (isSlowRun && (recorded.responses[requests] as { merge_requests: unknown[] } | undefined)?.merge_requests.length)
     test('its open merge request can be approved', async () => {
       const review = await request<ReviewAnswer>(platform, 'POST', `${requests}/1/review`, {});
       const approval = { review_id: review.review_id, ...(review.needs_confirmation && { confirm_unverified: true }) };

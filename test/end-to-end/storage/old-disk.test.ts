@@ -4,6 +4,7 @@ import { cpSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { slow } from '../../extent.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 /**
@@ -34,12 +35,16 @@ test('one of three safekeepers that restarts with an outdated disk is repaired a
   await waitUntil(async () => !/old copy/.test(await findingsOf(platform)) || sleep(200, false), 'it is repaired');
 });
 
-test('a single safekeeper with an outdated disk is rebuilt by the command that doctor suggests', async (context) => {
-  const platform = await TestPlatform.start();
-  context.after(() => platform.destroy());
-  await startWithOldCopy(platform);
-  assert.match(await findingsOf(platform), /old copy of its disk.*strata safekeepers rebuild/);
-  await assert.rejects(platform.psql('SELECT max(n) FROM kept'));
-  await platform.cli(['safekeepers', 'rebuild', '--accept-loss']);
-  assert.equal(await platform.psql('INSERT INTO kept VALUES (3) RETURNING (SELECT max(n) FROM kept)'), '2');
-});
+test(
+  'a single safekeeper with an outdated disk is rebuilt by the command that doctor suggests',
+  slow(),
+  async (context) => {
+    const platform = await TestPlatform.start();
+    context.after(() => platform.destroy());
+    await startWithOldCopy(platform);
+    assert.match(await findingsOf(platform), /old copy of its disk.*strata safekeepers rebuild/);
+    await assert.rejects(platform.psql('SELECT max(n) FROM kept'));
+    await platform.cli(['safekeepers', 'rebuild', '--accept-loss']);
+    assert.equal(await platform.psql('INSERT INTO kept VALUES (3) RETURNING (SELECT max(n) FROM kept)'), '2');
+  },
+);

@@ -150,7 +150,7 @@ test('scrub reports corrupt and missing WAL objects, and repairs them from the s
   assert.deepEqual((await scrub('--sample', '0')).report.findings, []);
 });
 
-test('scrub finds a wrong page in a layer with valid checksums by replaying WAL', async () => {
+test('scrub finds a wrong page in a layer with valid checksums by replaying WAL', slow(), async () => {
   // This test edits the timeline's layer index, so the pageserver must not rewrite that file. Suspend all endpoints to
   // stop new WAL, because scrub would make the pageserver flush such WAL and rewrite the index.
   const endpoints = await platform.cliJson<{ id: string }[]>(['endpoints', 'list']);
