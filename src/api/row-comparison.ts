@@ -318,6 +318,8 @@ export interface RowMerge {
   readonly isBaseUnsure?: boolean;
   /** True if the merge base has one side's own changes, which the other side got by a merge and lost by a restore. */
   readonly hasDiscardedMerge?: boolean;
+  /** True if the source's changes include writes that a restore of one of its ancestors has discarded. */
+  readonly bringsDiscarded?: boolean;
   /**
    * True if this merge undoes an earlier merge, or reverts commits. The source is then the target's state before them,
    * and the merge base is the target's state after them.

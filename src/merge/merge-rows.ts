@@ -81,6 +81,12 @@ const DISCARDED_MERGE = {
     'count as reverted',
   advice: 'repeat them in a new branch, or resolve with theirs to leave them out',
 };
+const DISCARDED_WRITES = {
+  problem:
+    'the source has writes that a restore or reset of one of its ancestors has discarded, and the merge cannot tell ' +
+    "them from the source's own changes",
+  advice: 'merge that ancestor into the source first, or resolve with theirs to apply those writes too',
+};
 const SCHEMA_ONLY =
   'the source is a schema-only branch or has masked data, so its rows are not merged, ' +
   'except in the tables of migration tools';
@@ -263,6 +269,7 @@ class Merger {
     if (this.#merge.isBaseUnsure === true) this.#conflicts.doubt({ schema: '', table: '', ...BASE_UNSURE });
     if (this.#merge.hasDiscardedMerge === true && isAll)
       this.#conflicts.doubt({ schema: '', table: '', ...DISCARDED_MERGE });
+    if (this.#merge.bringsDiscarded === true) this.#conflicts.doubt({ schema: '', table: '', ...DISCARDED_WRITES });
     doubtReplacedInTarget(this.#renames.replaced, rows, this.#conflicts);
     if (this.#isClean) await checkFiredTriggers(this.#ours, rows, this.#conflicts);
     this.#conflicts.raiseDoubts();

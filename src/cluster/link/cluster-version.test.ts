@@ -24,7 +24,7 @@ const SCHEMAS: Readonly<Record<number, number>> = {
   16: 52,
   17: 54,
   18: 55,
-  19: 61,
+  19: 62,
 };
 
 /**

@@ -21,10 +21,16 @@ export function branchOrSuccessor(metadata: Metadata, id: string | null | undefi
   return metadata.byId('branches', id) ?? branchOrSuccessor(metadata, restoredIdOf(metadata, id));
 }
 
-/** Call this after removing a branch. Deletes the rows that neither belong to a backup nor lead to a branch. */
-export function forgetRestores(metadata: Metadata, removedId: string): void {
+/** Call this after removing a branch. If it is a backup whose row is still needed, that row keeps its timeline. */
+export function forgetRestores(metadata: Metadata, { id, timeline_id: timelineId }: BranchRow): void {
+  metadata.run(db.updateTable('restores').set({ removed_timeline_id: timelineId }).where('backup_id', '=', id));
+  forgetChain(metadata, id);
+}
+
+/** Deletes the rows that neither belong to a backup nor lead to a branch. */
+function forgetChain(metadata: Metadata, removedId: string): void {
   if (branchOrSuccessor(metadata, removedId) !== undefined) return;
   metadata.run(db.deleteFrom('restores').where('backup_id', '=', removedId));
   const earlier = metadata.all(db.selectFrom('restores').select('backup_id').where('branch_id', '=', removedId));
-  for (const { backup_id: backupId } of earlier) forgetRestores(metadata, backupId);
+  for (const { backup_id: backupId } of earlier) forgetChain(metadata, backupId);
 }

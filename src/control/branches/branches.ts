@@ -505,7 +505,7 @@ export class Branches {
       // Deleting the branch's row also deletes its roles and databases.
       metadata.run(db.deleteFrom('branches').where('id', '=', branch.id));
       this.#catalog.forgetPasswordsOf(branch);
-      forgetRestores(metadata, branch.id);
+      forgetRestores(metadata, branch);
       purgeProject(metadata, branch.project_id);
     };
     await this.#removals.run(branch.project_id, () => operations.run(operationId, work, { retry: true, onFinished }));

@@ -218,3 +218,19 @@ function blockCount(ranges: readonly Range[]): number {
 function limited(ranges: Range[], most: number): Range[] {
   return ranges.length > 2 * most ? joinRanges(ranges, most) : ranges;
 }
+
+/** Returns true if a writing transaction committed or aborted in the timeline after `point`, up to `toLsn`. */
+export async function hasTransactionEnded(storage: Storage, point: BranchPoint, toLsn: Lsn): Promise<boolean> {
+  const { timelineId, lsn: fromLsn } = point;
+  if (fromLsn === toLsn) return false;
+  // First try a shortcut: if the time of the last commit differs between the two LSNs, a transaction ended between
+  // them. Equal times prove nothing, because commit times can be out of order. The loop below then checks whether any
+  // SLRU page changed, such as a page of pg_xact.
+  const [first, last] = await Promise.all([fromLsn, toLsn].map((lsn) => storage.timestampOfLsn(timelineId, lsn)));
+  if (first !== last) return true;
+  for (let after: BlockPosition | undefined; ;) {
+    const page = await storage.changes({ timelineId, fromLsn, toLsn, withRanges: false, ...(after && { after }) });
+    if (page.next === undefined) return page.slruPageCount !== 0;
+    after = page.next;
+  }
+}

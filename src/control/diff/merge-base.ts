@@ -13,6 +13,7 @@ import { branchPointOf } from '../metadata/branch-versions.ts';
 import { IS_STORED, storedOwnerOf } from '../metadata/conditions.ts';
 import { db } from '../metadata/query.ts';
 import { requireClusterVersion } from '../metadata/settings.ts';
+import { hasTransactionEnded } from './changed-pages.ts';
 import { earlierMerges, renumberingsOf } from './earlier-merges.ts';
 import { type Contents, headOf, isIn, type Merge, MergeGraph } from './merge-graph.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
@@ -27,6 +28,7 @@ export type History = Pick<
   | 'hasPartlyCome'
   | 'isBaseUnsure'
   | 'hasDiscardedMerge'
+  | 'bringsDiscarded'
   | 'isSchemaOnly'
   | 'earlier'
   | 'counterparts'
@@ -85,6 +87,7 @@ export async function findBase(
     },
     history: {
       ...earlierMerges(metadata, graph, pair, point),
+      bringsDiscarded: await bringsDiscarded(context, graph, pair, point),
       isTargetOfBase: copy === undefined && (found === undefined || isIn(graph.pastOf(headOf(pair.branch)), point)),
       ...(copy && { isSchemaOnly: true }),
       counterparts: { theirs: counterpartsBy(metadata, theirs), ours: counterpartsBy(metadata, ours) },
@@ -116,6 +119,30 @@ async function newestRetained(
     if (sizeOf(contents) > sizeOf(best?.contents)) best = { ...retained, contents };
   }
   return best;
+}
+
+/**
+ * Returns true if the merge would give the target commits that a restore of one of the source's ancestors has
+ * discarded. No state can be the base that leaves out only those, if the target lacks the restore.
+ */
+async function bringsDiscarded(
+  context: ControlContext,
+  graph: MergeGraph,
+  { source, branch }: MergedPair,
+  base: BranchPoint,
+): Promise<boolean> {
+  for (const { timelineId, successors } of graph.outdated) {
+    const lsnIn = (contents: Contents): number => contents.get(timelineId) ?? 0;
+    const toLsn = lsnIn(graph.contentsOf(headOf(source)));
+    const restored = successors.slice(-1).map((id) => graph.contentsOf({ timelineId: id, lsn: Infinity }));
+    const others = [base, headOf(branch)].map((point) => graph.withDiscarded(graph.contentsOf(point)));
+    const from = { timelineId, lsn: Math.max(graph.startOf(timelineId), ...[...restored, ...others].map(lsnIn)) };
+    if (toLsn <= from.lsn) continue;
+    const isStored = context.metadata.has(storedOwnerOf(timelineId));
+    if (!isStored || (await context.storage.status(timelineId)).oldestLsn > from.lsn) return true;
+    if (await hasTransactionEnded(context.storage, from, toLsn)) return true;
+  }
+  return false;
 }
 
 /** Returns the state of a schema-only branch at the end of its schema copy. */

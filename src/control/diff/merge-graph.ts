@@ -71,7 +71,9 @@ export class MergeGraph {
   readonly merges: readonly Merge[];
   /** The merges that a restore has taken back. */
   readonly discarded: readonly Merge[];
-  /** The timelines whose replacement the source or the target has, with the last LSN that either has of each. */
+  /** The former timelines of the source's ancestors, unless the source has their replacement. */
+  readonly outdated: readonly ReplacedTimeline[];
+  /** The timelines whose replacement counts as a change, with the last LSN that either branch has of each. */
   readonly #replaced: readonly (ReplacedTimeline & BranchPoint)[];
   readonly #origins = new Map<string, BranchPoint>();
   /** The merges by target timeline, newest first. */
@@ -112,8 +114,10 @@ export class MergeGraph {
     const heads = [source, branch].map(headOf);
     this.#into = byTarget(merges);
     const reached = heads.map((head) => this.contentsOf(head));
-    this.#replaced = replacedTimelines(metadata, { source, branch })
-      .filter(({ successors }) => reached.some((contents) => successors.some((id) => contents.has(id))))
+    const former = replacedTimelines(metadata, { source, branch }, (side, id) => this.pastOf(headOf(side)).has(id));
+    this.outdated = former.filter((each) => each.isInherited[0] && !hasReplacement(reached[0]!, each));
+    this.#replaced = former
+      .filter((each) => isChange(each, reached))
       .map((each) => ({ ...each, lsn: Math.max(...reached.map((contents) => contents.get(each.timelineId) ?? 0)) }));
     const kept = new Map(this.#replaced.map((each) => [each.timelineId, this.#keptLsn(each, merges)]));
     const isDiscarded = (point?: BranchPoint) => point && point.lsn > (kept.get(point.timelineId) ?? Infinity);
@@ -146,9 +150,7 @@ export class MergeGraph {
    * so a state that has them can be a merge base.
    */
   withDiscarded(contents: Contents): Contents {
-    const replaced = this.#replaced.filter(
-      ({ successors, lsn }) => lsn > 0 && successors.some((id) => contents.has(id)),
-    );
+    const replaced = this.#replaced.filter((each) => each.lsn > 0 && hasReplacement(contents, each));
     return new Map([
       ...contents,
       ...replaced.map(({ timelineId, lsn }) => [timelineId, Math.max(lsn, contents.get(timelineId) ?? 0)] as const),
@@ -189,6 +191,11 @@ export class MergeGraph {
   hasOwnWrites({ timelineId, lsn }: BranchPoint): boolean {
     const origin = this.#origins.get(timelineId);
     return origin === undefined || origin.timelineId === timelineId || lsn > origin.lsn;
+  }
+
+  /** Returns the LSN at which a timeline leaves its ancestor, or 0 if that is not known. */
+  startOf(timelineId: string): Lsn {
+    return this.#origins.get(timelineId)?.lsn ?? 0;
   }
 
   /**
@@ -254,6 +261,22 @@ export class MergeGraph {
       }
     }
   }
+}
+
+function hasReplacement(contents: Contents, { successors }: ReplacedTimeline): boolean {
+  return successors.some((id) => contents.has(id));
+}
+
+/**
+ * Returns true if a restore counts as a change between two branches, whose contents are `reached`. If only one of them
+ * descends from the restored branch, the other can bring the restore to it, but never loses what it has merged itself.
+ */
+function isChange(replaced: ReplacedTimeline, reached: readonly Contents[]): boolean {
+  const { timelineId, isInherited } = replaced;
+  if (!isInherited.includes(false)) return reached.some((contents) => hasReplacement(contents, replaced));
+  const [heir, other] = (isInherited[0] ? reached : reached.toReversed()) as [Contents, Contents];
+  const hasMore = (heir.get(timelineId) ?? 0) > (other.get(timelineId) ?? 0);
+  return hasMore && hasReplacement(other, replaced) && !hasReplacement(heir, replaced);
 }
 
 function byTarget(merges: readonly Merge[]): Map<string, Merge[]> {

@@ -60,7 +60,13 @@ function swap({ context, catalog, branches }: BranchParts, follow: FollowRow, ot
     metadata.update('branches', other.id, { name, ...ORDINARY, parent_id: null, restricted: branch.restricted });
     catalog.copy(branch.id, other.id, true);
     catalog.detach(other.id);
-    metadata.insert('restores', { backup_id: other.id, branch_id: branch.id, shared_until_us: 0, restored_at: at });
+    metadata.insert('restores', {
+      backup_id: other.id,
+      branch_id: branch.id,
+      shared_until_us: 0,
+      restored_at: at,
+      removed_timeline_id: null,
+    });
   }
   // The empty timeline has only the project's role, which keeps its password.
   metadata.run(db.deleteFrom('roles').where('branch_id', '=', branch.id).where('name', '<>', DEFAULT_ROLE_NAME));

@@ -95,6 +95,7 @@ export async function restoreBranch(
       branch_id: branch.id,
       shared_until_us: sharedUntilUs,
       restored_at: null,
+      removed_timeline_id: null,
     });
     // Recovery finds the restore through its backup branch, but users look for the branch that they restore.
     return operations.begin('restore', { projectId, branchId: id, label: current.name, lockedIds: [current.id] });
@@ -140,7 +141,7 @@ export function exchangeHidden(
     metadata.run(db.deleteFrom(table).where('branch_id', '=', id));
   }
   const restore = { backup_id: id, branch_id: branch.id, shared_until_us: sharedUntilUs };
-  metadata.insert('restores', { ...restore, restored_at: null });
+  metadata.insert('restores', { ...restore, restored_at: null, removed_timeline_id: null });
   exchange(parts, current, metadata.byId('branches', id)!);
 }
 

@@ -450,7 +450,13 @@ export class Snapshots {
     metadata.run(
       db
         .insertInto('restores')
-        .values({ backup_id: replaced.id, branch_id: restored.id, shared_until_us: sharedUntilUs, restored_at: at })
+        .values({
+          backup_id: replaced.id,
+          branch_id: restored.id,
+          shared_until_us: sharedUntilUs,
+          restored_at: at,
+          removed_timeline_id: null,
+        })
         .onConflict((conflict) => conflict.doNothing()),
     );
     restrictCopies(metadata, project.id);

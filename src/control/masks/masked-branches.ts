@@ -23,7 +23,7 @@ import { requireAllowed } from '../core/branch-traits.ts';
 import type { Consent } from '../core/consent.ts';
 import { newBranchId } from '../core/ids.ts';
 import { usableMaskVersion } from '../core/rules-gate.ts';
-import { hasTransactionEnded } from '../merge/fast-forward-check.ts';
+import { hasTransactionEnded } from '../diff/changed-pages.ts';
 import { lastRetained } from '../diff/merge-base.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';
 import { hasMaskedTimeline, isUnsettled } from '../metadata/managed-branches.ts';

@@ -1,9 +1,8 @@
 /** Decides whether a fast-forward can replace a branch's contents without losing any of the branch's own changes. */
 import type { ClusterInventory } from '../../api/agent.ts';
-import type { BranchPoint, Storage } from '../../api/control.ts';
-import type { BlockPosition } from '../../api/pageserver.ts';
+import type { BranchPoint } from '../../api/control.ts';
 import { StrataError } from '../../base/errors.ts';
-import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
+import { formatLsn } from '../../postgres/lsn.ts';
 import type { FastForwardRecord } from '../branches/merge-records.ts';
 import { areSeparate } from '../endpoints/isolation.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
@@ -111,22 +110,6 @@ function rejectObstacles(
   ];
   for (const [found, reason, nextStep] of candidates) {
     if (found.length > 0) throw refusalOf(plan, `${reason} (${found.slice(0, 10).join(', ')})`, nextStep);
-  }
-}
-
-/** Returns true if a writing transaction committed or aborted in the timeline after `point`, up to `toLsn`. */
-export async function hasTransactionEnded(storage: Storage, point: BranchPoint, toLsn: Lsn): Promise<boolean> {
-  const { timelineId, lsn: fromLsn } = point;
-  if (fromLsn === toLsn) return false;
-  // First try a shortcut: if the time of the last commit differs between the two LSNs, a transaction ended between
-  // them. Equal times prove nothing, because commit times can be out of order. The loop below then checks whether any
-  // SLRU page changed, such as a page of pg_xact.
-  const [first, last] = await Promise.all([fromLsn, toLsn].map((lsn) => storage.timestampOfLsn(timelineId, lsn)));
-  if (first !== last) return true;
-  for (let after: BlockPosition | undefined; ;) {
-    const page = await storage.changes({ timelineId, fromLsn, toLsn, withRanges: false, ...(after && { after }) });
-    if (page.next === undefined) return page.slruPageCount !== 0;
-    after = page.next;
   }
 }
 

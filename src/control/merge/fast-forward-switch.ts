@@ -19,13 +19,8 @@ import { withComparedBranches } from '../diff/branch-rows.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
 import { endOfSharedHistoryUs, exchangeHidden } from '../history/restores.ts';
 import type { BranchRow, RoleRow } from '../metadata/metadata.ts';
-import {
-  comesFromSeparateBranch,
-  hasTransactionEnded,
-  type Inspection,
-  pointOf,
-  type Plan,
-} from './fast-forward-check.ts';
+import { hasTransactionEnded } from '../diff/changed-pages.ts';
+import { comesFromSeparateBranch, type Inspection, pointOf, type Plan } from './fast-forward-check.ts';
 import type { MergeParts } from './merge-parts.ts';
 
 export class WrittenMeanwhile extends StrataError {

@@ -8,7 +8,8 @@ import { StrataError } from '../../base/errors.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
 import { type FastForward, markUndone, type MergedPair, recordFastForward } from '../branches/merge-records.ts';
 import { compareObjects } from '../diff/branch-objects.ts';
-import { hasTransactionEnded, inspect, type Inspection, pointOf, type Plan } from './fast-forward-check.ts';
+import { hasTransactionEnded } from '../diff/changed-pages.ts';
+import { inspect, type Inspection, pointOf, type Plan } from './fast-forward-check.ts';
 import { switchContents, WrittenMeanwhile } from './fast-forward-switch.ts';
 import { findBase, lastRetained } from '../diff/merge-base.ts';
 import { headOf, isIn, MergeGraph } from '../diff/merge-graph.ts';
@@ -87,7 +88,10 @@ function refuseOptions({ db_name: database, pick, max_wait_ms: maxWaitMs }: Merg
   }
 }
 
-async function planOf({ context, branches, endpoints }: MergeParts, { source, branch }: MergedPair): Promise<Plan> {
+async function planOf(
+  { context, branches, catalog, endpoints }: MergeParts,
+  { source, branch }: MergedPair,
+): Promise<Plan> {
   const { metadata, now } = context;
   const what = `cannot fast-forward ${branch.name} to ${source.name}`;
   if (!branches.points.areRelated(source, branch)) {
@@ -95,6 +99,11 @@ async function planOf({ context, branches, endpoints }: MergeParts, { source, br
   }
   await Promise.all([source, branch].map((each) => endpoints.catalogSync.refreshOrWake(each)));
   const contents = { timelineId: source.timeline_id, lsn: (await branches.points.find(source, {})).lsn };
+  for (const { name } of catalog.databases(source.id)) {
+    if (!(await findBase({ context, branches }, { source, branch }, name)).history.bringsDiscarded) continue;
+    const problem = `${source.name} has writes that a restore or reset of one of its ancestors has discarded`;
+    throw new StrataError('conflict', `${what}: ${problem}; merge that ancestor into ${source.name} first`);
+  }
   const graph = new MergeGraph(metadata, { source, branch }, '');
   const sourcePast = graph.pastOf(contents);
   const [timelineId, lsn] = [...graph.pastOf(headOf(branch))].find(([id]) => sourcePast.has(id))!;

@@ -17,7 +17,7 @@ import { requireAccepted } from '../core/consent.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
 import { db } from '../metadata/query.ts';
 import { countConflicts, mergeBranch } from './branch-merge.ts';
-import { hasTransactionEnded } from './fast-forward-check.ts';
+import { hasTransactionEnded } from '../diff/changed-pages.ts';
 import type { Approval, BranchMerge, MergedDatabase, MergeParts } from './merge-parts.ts';
 import type { MergeRequests } from './merge-requests.ts';
 import type { MergeRequestRow } from './request-records.ts';

@@ -836,4 +836,6 @@ export const MIGRATIONS: readonly string[] = [
   'ALTER TABLE api_keys ADD COLUMN parent_key_id INTEGER;',
   // This migration adds the key with which an invitation link was created. Earlier links depend on no key.
   'ALTER TABLE invitations ADD COLUMN parent_key_id INTEGER;',
+  // This migration adds the timeline of a removed backup. It is unknown for backups that were removed earlier.
+  'ALTER TABLE restores ADD COLUMN removed_timeline_id TEXT;',
 ];

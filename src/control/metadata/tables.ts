@@ -401,6 +401,8 @@ interface MaskedRefreshesTable {
 interface RestoresTable {
   /** The ID of the backup branch. It is not a foreign key, because that branch may be deleted. */
   readonly backup_id: string;
+  /** The backup's timeline, once its row is removed. Merges may have carried its writes to other branches. */
+  readonly removed_timeline_id: string | null;
   readonly branch_id: string;
   /** The restored branch and the backup branch have the same history up to this time, in microseconds since 1970. */
   readonly shared_until_us: number;
