@@ -60,6 +60,16 @@ async function merge(name: string, { isPreview = false, ...options }: Options = 
   return (await mergeDatabases(side('ours'), [merged], { isPreview, willCommit: () => {} }))[0]!;
 }
 
+/** Asserts that the only conflict is a doubt about `subject`, and merges again with that doubt accepted. */
+async function mergeDespite(subject: string, name: string, options: Options = {}): Promise<MergeOutcome> {
+  const { conflicts } = await merge(name, options);
+  assert.deepEqual(
+    conflicts.map(({ kind, table, column }) => [kind, table, column].filter(Boolean).join(' ')),
+    [`unproven ${subject}`],
+  );
+  return merge(name, { ...options, settled: new Map([[conflicts[0]!.id, { take: 'theirs' }]]) });
+}
+
 const told = ({ conflicts }: MergeOutcome) =>
   conflicts.map(({ kind, table, column, message }) => [kind, table, column ?? '', message!.split('\n')[0]!]);
 
@@ -112,7 +122,7 @@ test("the source's schema changes of many kinds are merged together with its row
     );
   }
   await run('all_of_it_theirs', "UPDATE shop.items SET mood = 'fine' WHERE id = 1");
-  assert.deepEqual(told(await merge('all_of_it')), []);
+  assert.deepEqual(told(await mergeDespite('customers code', 'all_of_it')), []);
   assert.deepEqual(
     await run('all_of_it_ours', 'SELECT id, title, visits, level, code FROM customers WHERE id IN (1, 5) ORDER BY id'),
     [
@@ -247,6 +257,7 @@ test("a merge reports every new source constraint that the target's rows violate
     'check customers',
     'not_null customers',
     'unique customers',
+    'unproven customers',
   ]);
   assert.deepEqual(await run('rules_ours', OBJECTS), before);
   await run('rules_ours', 'DELETE FROM customers WHERE id = 1000');
@@ -364,7 +375,9 @@ for (const [name, theirs, ours, side] of [
     // Follow the conflict's hint: make the same change on the other side.
     await run(`using_${name}_${side}`, IN_CENTS);
     for (const each of ['theirs', 'ours']) await run(`using_${name}_${each}`, 'DROP TABLE keyless, rekeyed');
-    assert.deepEqual(kinds(await merge(`using_${name}`)), []);
+    // No migration records the two conversions as one change.
+    const rules = new Map([['added', 'once'] as const, ['written', 'once'] as const]);
+    assert.deepEqual(kinds(await merge(`using_${name}`, { rules })), []);
     assert.equal(await rowsOf(`using_${name}_ours`, 'added'), '(1,150,a) (2,0,b) (3,700,)');
   });
 }
@@ -632,6 +645,6 @@ test("a keyless table's rows are not merged twice, even if the target dropped a 
     'INSERT INTO keyless VALUES (3); ALTER TABLE keyless DROP name',
     PRICES,
   );
-  assert.deepEqual(told(await merge('once', { hasPartlyCome: true })), []);
+  assert.deepEqual(told(await mergeDespite('keyless', 'once', { hasPartlyCome: true })), []);
   assert.equal(await rowsOf('once_ours', 'keyless'), '(1,1.5) (2,0) (3,)');
 });
