@@ -69,6 +69,10 @@ test('a down section is rejected in the form of each tool, and ordinary comments
     ...['---- create above / drop below ----', '-- //@UNDO', '--//@UNDO', '-- Down', '--- Down Migration ---'],
     ...['/* DOWN */', '/*\n * Roll back\n */', '-- ==== ROLLBACK ====', '-- down.sql --', '-- name: down', '-- [undo]'],
     ...['-- Down: restore the kinds', '-- Running downgrade b -> a', '-- Revert shop:kinds from pg', '-- Downgrade'],
+    ...['-- Down migration for account kinds', '-- Rollback: restore the old kinds', '-- 002_kinds.down.sql'],
+    ...['-- rambler down', '-- To roll back:', '-- Migration 2 (down)', '-- To undo this, run:', '-- Revert the above'],
+    ...['-- 2. ROLLBACK kinds', '-- U2__kinds.sql', '-- kinds - DOWN', '-- Down\n--   DROP TABLE u;', '-- Undo: kinds'],
+    ...['-- Rollback:\n-- DROP TABLE u;', '-- Rollback: drop the column', '-- Reverse migration of the kinds'],
   ]) {
     assert.throws(() => splitScript(script(marker)), /line [23] of the script begins the reverse migration/, marker);
     assert.equal(splitScript(script(marker), true).length, 2);
@@ -76,10 +80,26 @@ test('a down section is rejected in the form of each tool, and ordinary comments
   for (const comment of [
     ...['-- Round prices down', '-- Undo the typo of migration 7', '--rollback UPDATE t SET a = 2;', '-- migrate:up'],
     ...['-- Downloads', '-- DropForeignKey', '-- Add field down to vote', '-- Rollback: see the runbook', '--'],
+    ...['-- Round down', '-- down payment', '-- Rollback: DROP TABLE u;', '-- Rollback:\n--   DROP TABLE u;'],
+    ...['-- Reverse the sign of refunds', '-- Down\n-- Up', '-- Set up', '-- Create model Rollback'],
   ]) {
     assert.equal(splitScript(script(comment)).length, 2, comment);
   }
   assert.equal(splitScript('-- migrate:up\nSELECT;\n-- migrate:down\n').length, 1);
+});
+
+test('a heading about the rollback is accepted if the script runs only one way', () => {
+  for (const sql of [
+    '-- Adds a note\n-- Rollback:\n-- ALTER TABLE t DROP note;\nALTER TABLE t ADD note text',
+    '-- Rollback: restore the backup\nSELECT;\n-- Clean up\nSELECT',
+    'BEGIN;\n-- To undo, drop the table\n-- Up\nSELECT;\n-- Down\n-- DROP TABLE t;\nCOMMIT',
+  ]) {
+    assert.doesNotThrow(() => splitScript(sql), sql);
+  }
+  for (const sql of ['-- Down\nSELECT;\n-- Up\nSELECT', '-- migrate:down\nSELECT']) {
+    assert.throws(() => splitScript(sql), /line 1 of the script begins the reverse migration/, sql);
+  }
+  assert.throws(() => splitScript('SELECT;\n-- Down\n-- Clean up\nSELECT'), /line 2/);
 });
 
 test('only the concurrent statements of indexes are exempt from the lock timeout', () => {

@@ -4,7 +4,7 @@ import { SCRIPT_BYTES_MAX } from '../../../api/v2/rehearsal/scripts.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { formatBytes } from '../../../base/format.ts';
 import { skipBlanks, StatementScanner } from '../../../postgres/statement-scanner.ts';
-import { isDownMarker } from './down-sections.ts';
+import { markerOf } from './down-sections.ts';
 
 /** The meta-commands of psql that affect no database. */
 const IGNORED_COMMAND = /^\\(?:restrict|unrestrict|echo|timing|set\s+ON_ERROR_STOP)(?:\s[^\\]*)?$/;
@@ -45,14 +45,22 @@ export function splitScript(text: string, isOnlyShown = false): ScriptStatement[
   const unreadable = text.search(/[\0\uFFFD\p{Surrogate}]/u);
   if (unreadable >= 0) reject(lineAt(unreadable), 'is not valid UTF-8: save the file as UTF-8');
   const statements: ScriptStatement[] = [];
-  let downLine: number | undefined;
+  /** The line of the open down section, and that of a heading above all statements. */
+  let [downLine, topLine]: (number | undefined)[] = [];
   for (let at = 0; at < text.length;) {
     const start = skipComments(text, at);
-    for (const { 0: comment, index } of text.slice(at, start).matchAll(/.+/g)) {
+    const comments = [...text.slice(at, start).matchAll(/.+/g)];
+    for (const [number, { 0: comment, index }] of comments.entries()) {
       if (NOT_SQL.test(comment)) {
         reject(lineAt(at + index), 'marks a step that is missing: replace the comment with SQL for that step');
       }
-      if (!isOnlyShown && isDownMarker(comment)) downLine ??= lineAt(at + index);
+      const marker = isOnlyShown ? undefined : markerOf(comment, comments[number + 1]?.[0]);
+      if (marker === undefined) continue;
+      const isAtTop = !statements.some(({ kind }) => kind === 'other' || kind === 'standalone');
+      // A heading at the top has begun a down section only if an up section follows it.
+      if (marker === 'up') [downLine, topLine] = isAtTop ? [] : [topLine, topLine];
+      else if (marker === 'heading' && isAtTop) topLine ??= lineAt(at + index);
+      else downLine ??= lineAt(at + index);
     }
     const line = lineAt(start);
     if (text[start] === '\\' && IGNORED_COMMAND.test(text.slice(start, endOfLine(text, start)))) {
@@ -71,12 +79,12 @@ export function splitScript(text: string, isOnlyShown = false): ScriptStatement[
     }
     at = stop.at + 1;
     if (!scanner.hasText) continue;
-    if (downLine !== undefined) {
-      reject(downLine, 'begins the reverse migration, which would run too: remove that section');
-    }
     const sql = text.slice(start, stop.at).trimEnd();
     const copy = readsStdin(sql) ? copyDataAt(text, at, sql, line) : undefined;
     const kind = kindOf(sql, line);
+    if (downLine !== undefined && kind !== 'commit') {
+      reject(downLine, 'begins the reverse migration, which would run too: remove that section, or reword the comment');
+    }
     statements.push({
       ...{ number: statements.length + 1, line, sql, kind },
       ...(copy && { copyData: copy.data }),
