@@ -18,7 +18,7 @@ import { notesOnShardedViews, refreshViews, viewsToRefresh } from './schema/refr
 import { withDataStepAdvice } from './rowless/findings.ts';
 import { rejectUnmatchedRules } from './rows/rules.ts';
 import { prepareOthers } from './shards/home-shard.ts';
-import { findUnusable, readObjectOids } from './unusable-objects.ts';
+import { findUnusable, readOldObjects } from './unusable-objects.ts';
 import { readWarnings } from './warnings.ts';
 
 const IS_NEW =
@@ -133,7 +133,7 @@ async function tryMerge(
       // A limit on the clients' wait leaves no time for this search.
       const mayAddObjects = merging.outcome.statements.length > 0 && conflicts.length === 0 && merge.isUndo !== true;
       if (mayAddObjects && (isPreview || maxWaitMs === undefined)) {
-        warnings.push(...(await findUnusable(sides.ours, await readObjectOids(committed))));
+        warnings.push(...(await findUnusable(sides.ours, await readOldObjects(committed))));
       }
       void committed.end();
       const script = conflicts.length === 0 ? await merging.script?.(refreshed, warnings) : undefined;

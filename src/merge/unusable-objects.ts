@@ -1,7 +1,8 @@
 /**
  * Finds the new objects that the application probably cannot use. Its roles are not known, so the neighbours of an
  * object stand for them: the older tables of its schema or, in a new schema, of the database. A role should have a
- * privilege if it has it on at least half of the neighbours that another role than the object's owner can use.
+ * privilege if it has it on at least half of the neighbours that another role than the object's owner can use. A view
+ * also has the older views as neighbours. A recreated object should keep the privileges of the one that it replaces.
  */
 import type { Client } from 'pg';
 import type { MergeWarning } from '../api/row-comparison.ts';
@@ -16,58 +17,95 @@ const OBJECTS = `SELECT c.oid, relnamespace AS namespace, relowner AS owner, rel
 /** The role that runs migrations need not use the application's tables. */
 const OF_TOOLS = 'migrations(_lock)?$|^(ar_internal_metadata|flyway_schema_history|alembic_version)$';
 
+const PRIVILEGES = `('SELECT', 'INSERT', 'UPDATE', 'DELETE')`;
+const SPECIAL_ROLES = `(SELECT oid FROM pg_roles WHERE rolsuper OR rolname ~ '^(pg_|strata_)')`;
+
+/** True if row-level security denies `privilege` on all rows of the table `c` to `grantee`. */
+const LACKS_POLICY = `(c.relrowsecurity
+    AND NOT EXISTS (SELECT FROM pg_roles r WHERE r.oid = grantee
+      AND (rolbypassrls OR NOT c.relforcerowsecurity AND pg_has_role(r.oid, c.relowner, 'USAGE')))
+    AND NOT EXISTS (SELECT FROM pg_policy, unnest(polroles) AS named WHERE polrelid = c.oid AND polpermissive
+      AND polcmd::text IN ('*', translate(left(privilege, 1), 'SIUD', 'rawd'))
+      AND CASE WHEN 0 IN (named, grantee) THEN true ELSE pg_has_role(grantee, named, 'USAGE') END))`;
+
+/** What each role can do with each table and view. */
+const GRANTS = `SELECT DISTINCT c.oid, relnamespace AS namespace, relname AS name, relkind IN ('v', 'm') AS is_view,
+      grantee, privilege
+    FROM pg_class c, aclexplode(COALESCE(relacl, acldefault('r', relowner))) AS acl (grantor, grantee, privilege)
+    WHERE c.oid >= ${FIRST_NORMAL_OID} AND relkind IN ('r', 'p', 'v', 'm') AND NOT relispartition
+      AND privilege IN ${PRIVILEGES} AND (relkind IN ('r', 'p') OR privilege = 'SELECT' OR grantee <> relowner)
+      AND grantee NOT IN ${SPECIAL_ROLES} AND NOT ${LACKS_POLICY}`;
+
+const OLD_OBJECTS = `SELECT ARRAY(SELECT oid FROM (${OBJECTS}) o) AS oids, (
+  SELECT COALESCE(json_agg(g), '[]')::text FROM (
+    SELECT format('%I.%I', nspname, name) AS identity, grantee, array_agg(privilege) AS privileges
+      FROM (${GRANTS}) g JOIN pg_namespace n ON n.oid = namespace GROUP BY 1, 2
+    UNION ALL SELECT (pg_identify_object('pg_proc'::regclass, oid, 0)).identity, grantee, '{EXECUTE}'
+      FROM pg_proc, aclexplode(proacl)
+      WHERE oid >= ${FIRST_NORMAL_OID} AND grantee NOT IN (0, proowner)
+        AND grantee NOT IN ${SPECIAL_ROLES}) g) AS grants`;
+
 const UNUSABLE = `WITH objects AS (
     SELECT o.*, o.oid IN (SELECT unnest($1::oid[])) AS is_old FROM (${OBJECTS}) o
       JOIN pg_namespace n ON n.oid = namespace
     WHERE nspname !~ '^(pg_|strata_)' AND o.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e')),
-  places AS (SELECT DISTINCT namespace, owner FROM objects WHERE NOT is_old),
-  tables AS (SELECT * FROM objects WHERE is_old AND kind IN ('r', 'p')),
-  grants AS (
-    SELECT DISTINCT t.oid, namespace, grantee, privilege_type AS privilege
-    FROM tables t JOIN pg_class c ON c.oid = t.oid, aclexplode(COALESCE(relacl, acldefault('r', relowner)))
-    WHERE relname !~ '${OF_TOOLS}' AND privilege_type IN ('SELECT', 'INSERT', 'UPDATE', 'DELETE') AND grantee NOT IN (
-      SELECT oid FROM pg_roles WHERE rolsuper OR rolname ~ '^(pg_|strata_)')),
+  added AS MATERIALIZED (
+    SELECT o.*, type, identity FROM objects o,
+      pg_identify_object(CASE kind WHEN 'routine' THEN 'pg_proc'::regclass ELSE 'pg_class'::regclass END, oid, 0)
+    WHERE NOT is_old),
+  places AS (SELECT DISTINCT namespace, owner FROM added),
+  neighbours AS (SELECT * FROM objects WHERE is_old AND kind IN ('r', 'p', 'v', 'm')),
+  former AS (SELECT * FROM json_to_recordset($2) AS former (identity text, grantee oid, privileges text[])),
+  inhabited AS (SELECT namespace FROM neighbours UNION SELECT namespace FROM added JOIN former USING (identity)),
+  grants AS (SELECT * FROM (${GRANTS}) g WHERE name !~ '${OF_TOOLS}' AND oid IN (SELECT oid FROM neighbours)),
   near AS (
-    SELECT p.*, g.oid, grantee, privilege FROM places p JOIN grants g ON grantee <> p.owner
-      AND (g.namespace = p.namespace OR p.namespace NOT IN (SELECT namespace FROM tables))),
+    SELECT p.*, g.oid, is_view, grantee, privilege FROM places p JOIN grants g ON grantee <> p.owner
+      AND (g.namespace = p.namespace OR NOT is_view AND p.namespace NOT IN (TABLE inhabited))),
   usual AS (
-    SELECT namespace, owner, grantee, privilege,
-      CASE grantee WHEN 0 THEN 'public' ELSE pg_get_userbyid(grantee) END::name AS role
-    FROM near JOIN (SELECT namespace, owner, count(DISTINCT oid) AS total FROM near GROUP BY 1, 2) totals
-      USING (namespace, owner)
-    GROUP BY namespace, owner, grantee, privilege, total HAVING 2 * count(*) >= total),
+    SELECT namespace, owner, is_view, grantee, privilege FROM near
+      JOIN (SELECT namespace, owner, is_view, count(DISTINCT oid) AS total FROM near GROUP BY 1, 2, 3) totals
+      USING (namespace, owner, is_view)
+    GROUP BY namespace, owner, is_view, grantee, privilege, total HAVING 2 * count(*) >= total),
+  needed AS (
+    SELECT added.*, grantee, privilege, false AS is_former FROM added JOIN usual USING (namespace, owner)
+      WHERE CASE WHEN kind IN ('r', 'p', 'S') THEN NOT is_view
+        ELSE privilege = 'SELECT' AND (kind IN ('v', 'm') OR NOT is_view) END
+    UNION ALL SELECT added.*, grantee, privilege, true FROM added JOIN former USING (identity),
+        unnest(privileges) AS privilege
+      WHERE grantee <> owner AND (grantee = 0 OR grantee IN (SELECT oid FROM pg_roles))),
   lacking AS (
-    SELECT o.oid, kind, role, CASE
+    SELECT type, identity, owner, role, is_former, CASE
       WHEN NOT has_schema_privilege(role, namespace, 'USAGE') THEN 'USAGE on its schema'
       WHEN kind = 'routine' THEN CASE WHEN NOT has_function_privilege(role, o.oid, 'EXECUTE') THEN 'EXECUTE' END
       WHEN kind = 'S' THEN CASE WHEN privilege = 'INSERT' AND NOT has_sequence_privilege(role, o.oid, 'USAGE, UPDATE')
         AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = o.oid AND deptype = 'i')
         THEN 'USAGE' END
-      WHEN kind NOT IN ('r', 'p') AND privilege <> 'SELECT' THEN NULL
       WHEN NOT has_table_privilege(role, o.oid, privilege) THEN privilege
-      WHEN EXISTS (SELECT FROM pg_class c, pg_roles r WHERE c.oid = o.oid AND r.oid = grantee AND relrowsecurity
-          AND NOT rolbypassrls AND NOT pg_has_role(r.oid, relowner, 'USAGE')
-          AND NOT EXISTS (SELECT FROM pg_policy WHERE polrelid = c.oid))
-        THEN 'a policy for row-level security' END AS lack
-    FROM objects o JOIN usual USING (namespace, owner) WHERE NOT is_old)
-  SELECT type, identity, role, pg_get_userbyid(owner) AS owner, string_agg(DISTINCT lack, ', ' ORDER BY lack) AS lacks
-  FROM lacking JOIN objects USING (oid, kind),
-    pg_identify_object(CASE kind WHEN 'routine' THEN 'pg_proc'::regclass ELSE 'pg_class'::regclass END, oid, 0)
-  WHERE lack IS NOT NULL GROUP BY 1, 2, 3, 4 ORDER BY 2, 3`;
+      WHEN EXISTS (SELECT FROM pg_class c WHERE c.oid = o.oid AND ${LACKS_POLICY})
+        THEN 'a row-level security policy for ' || privilege END AS lack
+    FROM needed o, LATERAL (SELECT CASE grantee WHEN 0 THEN 'public' ELSE pg_get_userbyid(grantee) END::name) r (role))
+  SELECT type, identity, role, pg_get_userbyid(owner) AS owner, string_agg(DISTINCT lack, ', ' ORDER BY lack) AS lacks,
+    CASE WHEN bool_or(is_former) THEN 'the replaced ' || type ELSE 'the neighbouring tables or views' END AS used
+  FROM lacking WHERE lack IS NOT NULL GROUP BY 1, 2, 3, 4 ORDER BY 2, 3`;
 
-type Unusable = Readonly<Record<'type' | 'identity' | 'role' | 'owner' | 'lacks', string>>;
+type Unusable = Readonly<Record<'type' | 'identity' | 'role' | 'owner' | 'lacks' | 'used', string>>;
 
-/** Returns the OIDs of the objects that `findUnusable` examines. */
-export async function readObjectOids(client: Client): Promise<number[]> {
-  return (await client.query<{ oid: number }>(`SELECT oid FROM (${OBJECTS}) o`)).rows.map(({ oid }) => oid);
+/** The objects that `findUnusable` examines, and their privileges as JSON. */
+interface OldObjects {
+  readonly oids: readonly number[];
+  readonly grants: string;
 }
 
-export async function findUnusable(client: Client, oldOids: readonly number[]): Promise<MergeWarning[]> {
-  const { rows } = await client.query<Unusable>(UNUSABLE, [oldOids]);
-  return rows.map(({ type, identity, role, owner, lacks }) => ({
+export async function readOldObjects(client: Client): Promise<OldObjects> {
+  return (await client.query<OldObjects>(OLD_OBJECTS)).rows[0]!;
+}
+
+export async function findUnusable(client: Client, { oids, grants }: OldObjects): Promise<MergeWarning[]> {
+  const { rows } = await client.query<Unusable>(UNUSABLE, [oids, grants]);
+  return rows.map(({ type, identity, role, owner, lacks, used }) => ({
     kind: 'access',
     message:
-      `role ${role} uses the neighbouring tables, but lacks ${lacks} for the new ${type} ${identity}, ` +
-      `whose owner is ${owner}: add that to the migration, or run it as the role that owns those tables`,
+      `role ${role} uses ${used}, but lacks ${lacks} for the new ${type} ${identity}, ` +
+      `whose owner is ${owner}: add that to the migration, or run it as the role that owns the other objects`,
   }));
 }

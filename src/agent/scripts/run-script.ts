@@ -16,9 +16,10 @@ import type {
 import { ADMIN_DATABASE, type AdminAddress } from '../../compute/admin/admin.ts';
 import { withAdminSession } from '../../compute/admin/admin-sessions.ts';
 import type { Compute } from '../../compute/compute.ts';
-import { findUnusable, readObjectOids } from '../../merge/unusable-objects.ts';
+import { findUnusable, readOldObjects } from '../../merge/unusable-objects.ts';
 import { runRaw } from '../../pg-tools/raw-query.ts';
-import { literal } from '../../postgres/sql-text.ts';
+import { EXPRESSION_DEFAULTS } from '../../pg-tools/server-settings.ts';
+import { arrayLiteral, literal } from '../../postgres/sql-text.ts';
 import { finishRecording, startRecording } from '../recording/recording.ts';
 import { CONFINE, endScriptSession, loginOf, openScriptSession } from './script-session.ts';
 import { BEFORE_RESULT, STEP_RESULT, type StepResult } from './step-result.ts';
@@ -40,6 +41,13 @@ const BEFORE_REHEARSAL = `SELECT
     WHERE NOT indisvalid AND relkind = 'i' ORDER BY 1) AS "invalidIndexes",
   ARRAY(SELECT DISTINCT relname::text FROM pg_class
     WHERE relkind = 'r' AND relpersistence = 'u' ORDER BY 1) AS "unloggedTables"`;
+const RESULT_SETTINGS = `SELECT pg_catalog.json_object_agg(name, pg_catalog.current_setting(name)) AS settings
+  FROM pg_catalog.unnest(${arrayLiteral([
+    ...Object.keys(EXPRESSION_DEFAULTS),
+    ...['client_encoding', 'standard_conforming_strings', 'backslash_quote', 'array_nulls', 'quote_all_identifiers'],
+    ...['lc_monetary', 'xmloption', 'row_security', 'check_function_bodies', 'session_replication_role'],
+    ...['default_tablespace', 'default_table_access_method', 'default_toast_compression'],
+  ])}::pg_catalog.text[]) AS name`;
 /** Makes the WAL durable, so that no crash can undo an earlier step, or let Postgres reuse its transaction ID. */
 const FLUSH = `SELECT pg_logical_emit_message(true, 'strata', '')`;
 
@@ -55,7 +63,7 @@ export async function rehearseScript(compute: Compute, job: ScriptJob, signal: A
   const before = await withAdminSession(address, job.database, (admin) =>
     admin.query<Pick<RehearsedScript, 'invalidIndexes' | 'unloggedTables'>>(BEFORE_REHEARSAL),
   );
-  const oldOids = await withAdminSession(address, job.database, readObjectOids);
+  const old = await withAdminSession(address, job.database, readOldObjects);
   const numbers: (number | undefined)[] = [];
   await startRecording(compute);
   const outcome = await runScript(address, job, { signal, onSend: (number) => numbers.push(number) });
@@ -64,7 +72,7 @@ export async function rehearseScript(compute: Compute, job: ScriptJob, signal: A
     const number = numbers[each.number - 1];
     return number === undefined ? [] : { ...each, number };
   });
-  const unusable = await withAdminSession(address, job.database, (admin) => findUnusable(admin, oldOids));
+  const unusable = await withAdminSession(address, job.database, (admin) => findUnusable(admin, old));
   return {
     ...outcome,
     unusable: unusable.map(({ message }) => message),
@@ -113,9 +121,10 @@ class ScriptRun {
     try {
       // This also caches the catalogs, which the later checks read while the script holds locks.
       await this.#checkCommitted();
+      const [start] = await this.#sendOwn<Pick<ScriptOutcome, 'settings'>>(RESULT_SETTINGS);
       for (const each of statements.slice(0, this.#number - 1)) if (each.kind === 'setting') await this.#send(each);
       for (const step of steps) await this.#runStep(step);
-      return { digests: this.#digests };
+      return { digests: this.#digests, ...start };
     } catch (error) {
       over.abort();
       const why = (await wasEnded)

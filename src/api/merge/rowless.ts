@@ -1,4 +1,5 @@
 /** What the control plane tells a merge without rows, so that it can find the source's data steps (merge/rowless/). */
+import type { Lsn } from '../../postgres/lsn.ts';
 
 export interface RowlessTerms {
   /** True if the real target may have rows that the merge cannot see: it is sharded, followed, or has a stand-in. */
@@ -52,6 +53,17 @@ export interface TableWriters {
   readonly deleted?: true;
   /** Updated outside all migrations. */
   readonly hasOtherUpdates?: true;
+  /** The parts of the source's WAL in which only migrations have updated it. Incomplete if more than `RANGES_MAX`. */
+  readonly updateRanges?: readonly UpdateRange[];
+}
+
+export const RANGES_MAX = 4;
+
+export interface UpdateRange {
+  /** The table's `schema.name` at `toLsn`. */
+  readonly table: string;
+  readonly fromLsn: Lsn;
+  readonly toLsn: Lsn;
 }
 
 export function writersIn(all: RowWriters, schema: string, name: string): TableWriters {

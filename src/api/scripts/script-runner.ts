@@ -57,6 +57,8 @@ export interface ScriptOutcome {
   /** Hashes of the database's objects and privileges: at the start, and after each completed step. */
   readonly digests: readonly string[];
   readonly failure?: ScriptFailure;
+  /** The settings that results depend on, as they were before the first statement. The names are in lower case. */
+  readonly settings?: Readonly<Record<string, string>> | undefined;
 }
 
 export interface RehearsedScript extends ScriptOutcome {

@@ -1,22 +1,15 @@
-/**
- * Tells the rows that a source's migrations wrote from those that its application wrote, by the order of its commits.
- * A migration is the transaction that changes the schema or records it. If those are several transactions, it is also
- * everything between them.
- */
-import { COMMIT_ITEMS_MAX, type FilteredRange, type SummarizedCommit } from '../../api/history/commits.ts';
-import type { RowWriters, TableWriters } from '../../api/merge/rowless.ts';
+/** Says for each table of a source what its migrations and its application have written (commit-roles.ts). */
+import { COMMIT_ITEMS_MAX, type FilteredRange } from '../../api/history/commits.ts';
+import { RANGES_MAX, type RowWriters, type TableWriters } from '../../api/merge/rowless.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
 import { currentHistory, type HistorySource } from '../commits/history-parts.ts';
 import type { PointOfBranch } from '../history/past-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-
-export type WritingCommit = Pick<SummarizedCommit, 'tables' | 'schemaChanges' | 'timeUs'>;
+import { rolesOf, type WritingCommit } from './commit-roles.ts';
 
 const COMMITS_MAX = 50_000;
 /** A transaction that updates this many rows of a table may be a backfill, whenever it runs. */
 const BULK_ROWS = 100;
-/** Django records many migrations that have no SQL. It records the others directly after their last statement. */
-const DJANGO_GAP_US = 1_000_000;
 
 /** `histories` are the tables that record migrations, as `schema.name`. Returns no table if commits are missing. */
 export async function readRowWriters(
@@ -62,6 +55,8 @@ async function readCommits({ context }: HistorySource, range: FilteredRange): Pr
 function byTable(commits: readonly WritingCommit[], roles: ReadonlyMap<WritingCommit, TableWriters>): RowWriters {
   const writers = new Map<string, TableWriters>();
   const add = (table: string, more: TableWriters | undefined) => writers.set(table, { ...writers.get(table), ...more });
+  /** The tables that the application has not updated since a migration did. */
+  const undisturbed = new Set<string>();
   for (const commit of commits) {
     for (const { action, kind, name, formerName } of commit.schemaChanges) {
       if (formerName !== undefined && kind === 'schema') return new Map();
@@ -74,7 +69,15 @@ function byTable(commits: readonly WritingCommit[], roles: ReadonlyMap<WritingCo
     for (const { schema, name, inserted, updated, deleted } of commit.tables) {
       const role = roles.get(commit);
       const isOthers = updated > 0 && !role?.isMigrated;
-      add(`${schema}.${name}`, {
+      const table = `${schema}.${name}`;
+      if (isOthers) undisturbed.delete(table);
+      else if (updated > 0) {
+        const ranges = [...(writers.get(table)?.updateRanges ?? [])];
+        const fromLsn = (undisturbed.has(table) ? ranges.pop()?.fromLsn : undefined) ?? commit.beforeLsn;
+        add(table, { updateRanges: [...ranges.slice(0, RANGES_MAX), { table, fromLsn, toLsn: commit.lsn }] });
+        undisturbed.add(table);
+      }
+      add(table, {
         ...role,
         ...(role?.isMigrated && inserted > 0 && { inserted: true }),
         ...(role?.isMigrated && updated > 0 && { updated: true }),
@@ -85,40 +88,4 @@ function byTable(commits: readonly WritingCommit[], roles: ReadonlyMap<WritingCo
     }
   }
   return writers;
-}
-
-/** The result omits the application's commits. */
-function rolesOf(commits: readonly WritingCommit[], histories: readonly string[]): Map<WritingCommit, TableWriters> {
-  const roles = new Map<WritingCommit, TableWriters>();
-  const mark = (from: number, to: number, role: TableWriters): void => {
-    for (const commit of commits.slice(from, to)) roles.set(commit, { ...roles.get(commit), ...role });
-  };
-  /** The first commit after the last record, and the first commit of a migration that is not recorded yet. */
-  let start = 0;
-  let open: number | undefined;
-  for (const [at, commit] of commits.entries()) {
-    const record = commit.tables.find(({ schema, name }) => histories.includes(`${schema}.${name}`));
-    const changesSchema = commit.schemaChanges.some(isDefinition);
-    if (record === undefined && !changesSchema) continue;
-    mark(at, at + 1, { isMigrated: true });
-    if (record === undefined) {
-      mark(start, at, { mayPrepare: true });
-      [start, open] = [at, open ?? at];
-      continue;
-    }
-    // Prisma inserts its row before the migration, and updates it afterwards.
-    const isOpening = record.name === '_prisma_migrations' && record.updated === 0 && !changesSchema;
-    const isAlone = !changesSchema && commit.tables.length === 1;
-    const gapUs = commit.timeUs - (commits[at - 1]?.timeUs ?? 0);
-    const followsSteps = isAlone && !isOpening && (record.name !== 'django_migrations' || gapUs < DJANGO_GAP_US);
-    mark(open ?? (followsSteps ? start : at), at, { isMigrated: true });
-    [start, open] = [at + 1, isOpening ? at : undefined];
-  }
-  if (open !== undefined) mark(open, commits.length, { mayBackfill: true });
-  return roles;
-}
-
-/** Applications also truncate tables and refresh materialized views. */
-function isDefinition({ action, kind }: WritingCommit['schemaChanges'][number]): boolean {
-  return action !== 'truncate' && !(action === 'rewrite' && kind === 'materialized view');
 }

@@ -47,6 +47,16 @@ test('only a current review of a matching script can be approved, and it runs on
   assert.equal(await psql('SELECT n FROM t'), '11');
 });
 
+test("a review tells the columns that a migration has updated from the application's", async () => {
+  await psql(
+    'CREATE TABLE accounts AS SELECT 1 AS id, 0 AS a, 0 AS b, 0 AS seen; ALTER TABLE accounts ADD PRIMARY KEY (id)',
+  );
+  const script = `UPDATE accounts SET a = 1; INSERT INTO schema_migrations VALUES ('3')`;
+  const request = await ScriptRequest.create(requests, 'used', `UPDATE accounts SET b = 1; ${script}`, script);
+  await requests.branches.run('used', 'UPDATE accounts SET seen = 1');
+  assert.match(JSON.stringify((await requests.review(request.path)).warnings), /has updated b in public.accounts/);
+});
+
 test('a script runs as the chosen role, and commits where Postgres requires it', async () => {
   const schema = `CREATE TYPE size AS ENUM ('s'); CREATE TABLE items (id serial, size size)`;
   const label = `ALTER TYPE size ADD VALUE 'm'`;

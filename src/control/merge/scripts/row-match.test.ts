@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { TableWriters } from '../../../api/merge/rowless.ts';
 import type { TableDifference } from '../../../api/v2/diffs.ts';
-import { matchRows } from './row-match.ts';
+import { matchRows, readStepColumns } from './row-match.ts';
 
 const added = { change: 'added', kind: 'column', schema_name: 's', on: { kind: 'table', name: 't' } } as const;
 
@@ -20,15 +20,31 @@ test("a script is asked for the source's data steps, and not for the rows of its
     [{ ...used, isMigrated: true }, table(['old', 'new']), table(['new']), /^$/],
     [{ ...used, mayBackfill: true }, table(['old', 'old', 'new']), [], /^$/],
     [{ ...used, mayBackfill: true }, table(['new', 'new']), [], /has updated new in s.t/],
-    [{ ...used, isMigrated: true }, table(['old', 'new']), table(['old']), /has updated new in s.t/],
+    [{ ...used, isMigrated: true, updated: true }, table(['old', 'new']), table(['old']), /has updated new in s.t/],
+    [{ ...used, isMigrated: true, updated: true }, table(['old', 'new']), table(['new']), /has updated old in s.t/],
     [{ isMigrated: true }, table(['old', 'new']), table(['new']), /has updated old in s.t/],
     [{ isMigrated: true, deleted: true }, table(['new'], 1), table(['new']), /has deleted rows/],
     [{ isMigrated: true }, table(['old']), [], /the script changes none/],
     [undefined, table(['old']), [], /the script changes none/],
   ];
   for (const [its, tables, written, expected] of cases) {
-    const source = { tables, objects: [{ ...added, name: 'new' }], writers: new Map(its && [['s.t', its]]) };
+    const writers = new Map(its && [['s.t', its]]);
+    const source = { tables, objects: [{ ...added, name: 'new' }], writers, stepColumns: new Map() };
     const writes = new Map<string, TableWriters>(written.length === 0 ? [] : [['s.t', { updated: true }]]);
     assert.match(matchRows(source, { tables: written, writes }).missing.join(), expected, JSON.stringify(its));
   }
+});
+
+test("the states around a migration's commits tell its columns from the application's", async () => {
+  const updateRanges = [{ table: 's.t', fromLsn: 1, toLsn: 2 }];
+  const writers = new Map([['s.t', { isMigrated: true, updated: true, hasOtherUpdates: true, updateRanges } as const]]);
+  const source = { tables: table(['a', 'b', 'seen', 'new']), objects: [{ ...added, name: 'new' }], writers };
+  const missingIn = async (written: string[], compare = async () => table(['a', 'b'])): Promise<string> => {
+    const stepColumns = await readStepColumns(source, compare);
+    const writes = new Map([['s.t', { updated: true } as const]]);
+    return matchRows({ ...source, stepColumns }, { tables: table(written), writes }).missing.join();
+  };
+  assert.equal(await missingIn(['a', 'b']), '');
+  assert.match(await missingIn(['a']), /has updated b in/);
+  assert.match(await missingIn(['a', 'b'], () => Promise.reject(new Error('gone'))), /has updated seen, new in/);
 });

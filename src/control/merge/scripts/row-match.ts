@@ -1,5 +1,11 @@
 /** Finds the data steps of the source that a script lacks. No row of the source is ever merged. */
-import { isOnlyApplication, type RowWriters, writersIn } from '../../../api/merge/rowless.ts';
+import {
+  isOnlyApplication,
+  RANGES_MAX,
+  type RowWriters,
+  type UpdateRange,
+  writersIn,
+} from '../../../api/merge/rowless.ts';
 import { countRows } from '../../../api/v2/client-helpers.ts';
 import type { ObjectDifference, TableDifference } from '../../../api/v2/diffs.ts';
 import { recordsMigrations, toolTableOf } from '../../../merge/rows/migration-tools.ts';
@@ -9,6 +15,8 @@ export interface SourceChanges {
   readonly tables: readonly TableDifference[];
   readonly objects: readonly ObjectDifference[];
   readonly writers: RowWriters;
+  /** The result of `readStepColumns`. */
+  readonly stepColumns: ReadonlyMap<string, ReadonlySet<string>>;
 }
 
 export interface UnmatchedRows {
@@ -26,6 +34,9 @@ export interface ScriptChanges {
   /** True if the script was replaced after a part had run. Every write near a schema change then counts as a step. */
   readonly isEdited?: boolean;
 }
+
+/** Each comparison starts two computes. */
+const COMPARISONS_MAX = 6;
 
 export function matchRows(source: SourceChanges, script: ScriptChanges): UnmatchedRows {
   const found: UnmatchedRows = { unrecorded: [], missing: [], used: [] };
@@ -55,20 +66,49 @@ export function matchRows(source: SourceChanges, script: ScriptChanges): Unmatch
       found.missing.push(`the source's migration has ${lacking.join(' and ')} rows of ${name}, but the script has not`);
       continue;
     }
-    const isStep = (column: string, count: number): boolean => {
+    const [changed, updated, ofSteps] = [updatedColumns(table), updatedColumns(same), source.stepColumns.get(name)];
+    const isStep = (column: string): boolean => {
       if (isOnlyApplication(writers)) return false;
-      if (writers.isMigrated && !writers.hasOtherUpdates) return true;
-      // The application has updated rows too, so only a column that the source has defined shows a step.
+      const count = changed.get(column) ?? 0;
+      if (ofSteps?.has(column)) return true;
+      if (count === 0) return false;
+      if (writers.isMigrated && (!writers.hasOtherUpdates || (writers.updated && ofSteps === undefined))) return true;
+      // The application has updated rows too, so only a column that the source has defined shows another step.
       const change = source.objects.find((each) => isColumn(each, table, column))?.change;
-      return change === 'changed' || (change !== undefined && (count > 1 || writers.isMigrated === true));
+      if (change === undefined) return false;
+      if (change === 'changed' || (change === 'renamed' && writers.updated)) return true;
+      return count > 1 && (writers.mayBackfill === true || writers.mayPrepare === true);
     };
-    const updated = updatedColumns(same);
-    const missed = [...updatedColumns(table)].flatMap(([column, count]) =>
-      !updated.has(column) && isStep(column, count) ? column : [],
-    );
+    const missed = columnsOf(table).filter((column) => !updated.has(column) && isStep(column));
     if (missed.length > 0) {
       found.missing.push(`the source has updated ${missed.join(', ')} in ${name}: check that the script does so too`);
     } else if (same === undefined) found.used.push(name);
+  }
+  return found;
+}
+
+/**
+ * Returns the columns that migrations have updated, for the tables whose diff cannot tell: the application has updated
+ * them too, or the updated rows may be new. `compare` returns the differences between the two ends of a range. A table
+ * is missing if its columns are unknown.
+ */
+export async function readStepColumns(
+  { tables, writers }: Pick<SourceChanges, 'tables' | 'writers'>,
+  compare: (range: UpdateRange) => Promise<readonly TableDifference[]>,
+): Promise<SourceChanges['stepColumns']> {
+  const compared = new Map<string, readonly TableDifference[] | undefined>();
+  const found = new Map<string, Set<string>>();
+  for (const table of tables.filter((each) => toolOf(each) === undefined)) {
+    const { hasOtherUpdates, updateRanges: ranges = [] } = writersIn(writers, table.schema_name, table.name);
+    if (ranges.length === 0 || ranges.length > RANGES_MAX || (!hasOtherUpdates && table.inserted_rows === 0)) continue;
+    const keyOf = ({ fromLsn, toLsn }: UpdateRange): string => `${fromLsn} ${toLsn}`;
+    for (const range of ranges) {
+      if (compared.has(keyOf(range)) || compared.size >= COMPARISONS_MAX) continue;
+      compared.set(keyOf(range), await compare(range).catch(() => undefined));
+    }
+    if (ranges.some((range) => compared.get(keyOf(range)) === undefined)) continue;
+    const differences = ranges.map((range) => compared.get(keyOf(range))!.find((each) => nameOf(each) === range.table));
+    found.set(nameOf(table), new Set(differences.flatMap((each) => [...updatedColumns(each).keys()])));
   }
   return found;
 }
@@ -97,9 +137,13 @@ function migrationsIn(table: TableDifference): string[] {
   return column === undefined ? [] : [...new Set(inserted.map((row) => String(row[column])))];
 }
 
-function toolOf({ schema_name: schema, name, key, rows }: TableDifference) {
-  const columns = Object.keys(rows[0]?.after ?? rows[0]?.before ?? {}).map((column) => ({ name: column }));
-  return toolTableOf({ schema, name, key, columns });
+function toolOf(table: TableDifference) {
+  const { schema_name: schema, name, key } = table;
+  return toolTableOf({ schema, name, key, columns: columnsOf(table).map((column) => ({ name: column })) });
+}
+
+function columnsOf({ rows }: TableDifference): string[] {
+  return [...new Set(rows.flatMap(({ before, after }) => Object.keys(after ?? before ?? {})))];
 }
 
 function nameOf({ schema_name: schema, name }: TableDifference): string {

@@ -19,8 +19,9 @@ export interface ScriptSummary {
   readonly database: string;
   readonly role: string;
   readonly statementCount: number;
-  /** The steps of the rehearsal, once the script is approved for an outside server. */
+  /** The steps and settings of the rehearsal, once the script is approved for an outside server. */
   readonly steps?: readonly ScriptStep[];
+  readonly settings?: Readonly<Record<string, string>> | undefined;
   readonly lockTimeoutMs?: number | undefined;
 }
 
@@ -79,7 +80,7 @@ export function updateRun(metadata: Metadata, id: string, change: Partial<Script
 export function markApproved(
   metadata: Metadata,
   request: MergeRequestRow,
-  approved: Pick<ScriptSummary, 'steps' | 'lockTimeoutMs'>,
+  approved: Pick<ScriptSummary, 'steps' | 'settings' | 'lockTimeoutMs'>,
   nowMs: number,
 ) {
   const [{ id }, script] = [request, JSON.stringify({ ...scriptOf(request), ...approved })];

@@ -19,7 +19,7 @@ import type { MergeParts } from '../merge-parts.ts';
 import { readRowWriters, readScriptWrites } from '../row-writers.ts';
 import { outsideRoleOf } from './outside-script.ts';
 import { findLostState, findUnloggedUse } from './rehearsal-gaps.ts';
-import { historiesIn, matchRows, type UnmatchedRows } from './row-match.ts';
+import { historiesIn, matchRows, readStepColumns, type UnmatchedRows } from './row-match.ts';
 import { matchSchemas } from './schema-match.ts';
 import { planSteps } from './script-text.ts';
 
@@ -52,6 +52,7 @@ export interface Rehearsed {
   readonly unverified: readonly string[];
   readonly unusable: readonly string[];
   readonly digests: readonly string[];
+  readonly settings: RehearsedScript['settings'];
   readonly baseLsn: string;
   readonly sourceLsn: Lsn;
   /** The state of the target that was copied. */
@@ -83,7 +84,7 @@ export async function rehearse(parts: MergeParts, asked: RehearsalAsked): Promis
         report: { ...found, steps, recording: outcome.recording },
         notes: [...notes, ...(asked.isContinued ? outcome.invalidIndexes.map(noteOnInvalid) : [])],
         ...{ unverified, unusable: outcome.unusable ?? [], digests: outcome.digests, lsn: copy.ancestor_lsn },
-        ...{ baseLsn: requested.schema.base_lsn, sourceLsn: requested.lsn },
+        ...{ baseLsn: requested.schema.base_lsn, sourceLsn: requested.lsn, settings: outcome.settings },
       };
     });
     if (rehearsed !== undefined) return rehearsed;
@@ -102,7 +103,11 @@ async function readRequested(parts: MergeParts, { source, branch, job }: Rehears
   for (const { name: database, tables } of rows.databases.filter((each) => each.tables.length > 0)) {
     const writers = await readRowWriters(parts, { source, base, database }, historiesIn(tables));
     const objects = schema.databases.find(({ name }) => name === database)?.objects ?? [];
-    databases.push({ database, tables, objects, writers });
+    const stepColumns = await readStepColumns({ tables, writers }, async ({ fromLsn, toLsn }) => {
+      const ends = { base: { ...changed, lsn: formatLsn(fromLsn) }, changed: { ...changed, lsn: formatLsn(toLsn) } };
+      return (await readRowDifference(parts, source.project_id, ends, { ...shown, database })).databases[0]!.tables;
+    });
+    databases.push({ database, tables, objects, writers, stepColumns });
   }
   return { lsn, point: changed, schema, databases };
 }

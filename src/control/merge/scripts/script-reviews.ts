@@ -31,7 +31,7 @@ import { findMaskedValues, leavesMaskedCopy } from './masked-values.ts';
 import { finishIfApplied, jobOf, markApproved, partialRunOf, runOf, scriptOf, updateRun } from './script-records.ts';
 import { rehearse, type Rehearsed } from './script-rehearsal.ts';
 
-export interface ScriptReview extends ReviewBasis, Pick<Rehearsed, 'digests' | 'baseLsn' | 'lsn'> {
+export interface ScriptReview extends ReviewBasis, Pick<Rehearsed, 'digests' | 'settings' | 'baseLsn' | 'lsn'> {
   readonly steps: readonly ScriptStep[];
   readonly skippedCount: number;
   readonly isFollowed: boolean;
@@ -68,7 +68,7 @@ export async function reviewScript(
   const isEdited = isContinued && partial.revision !== request.revision;
   const asked = { source, branch, job, skippedCount, isContinued, isEdited, shownRows, signal };
   const rehearsed = await parts.endpoints.lifecycle.wakes.together(() => rehearse(parts, asked));
-  const { report, digests, baseLsn, sourceLsn, lsn } = rehearsed;
+  const { report, digests, settings, baseLsn, sourceLsn, lsn } = rehearsed;
   if (report.problems.length > 0) return rehearsed;
   const problems = isMasked
     ? await findMaskedValues(parts, { source, branch }, job, { settle: resolve, resolver })
@@ -78,7 +78,7 @@ export async function reviewScript(
   const review: ScriptReview = {
     ...{ requestId: request.id, revision: request.revision, progress: progressOf(request), options: {} },
     ...{ sourceTimelineId: source.timeline_id, sourceLsn, timelineId: branch.timeline_id, lsn, baseLsn },
-    ...{ steps: report.steps, skippedCount, digests, unverified, isFollowed: branch.follow_method !== null },
+    ...{ steps: report.steps, skippedCount, digests, settings, unverified, isFollowed: branch.follow_method !== null },
   };
   return { ...rehearsed, unverified, approvable: storeReview(parts, request, review) };
 }
@@ -106,7 +106,8 @@ export async function approveScript(
     await check();
     // Throws if the script is no longer acceptable.
     jobOf(metadata, request);
-    markApproved(metadata, request, { steps: review.steps, lockTimeoutMs: options.lock_timeout_ms }, now());
+    const { steps, settings } = review;
+    markApproved(metadata, request, { steps, settings, lockTimeoutMs: options.lock_timeout_ms }, now());
   };
   const apply = async (running: Job): Promise<void> => {
     await check();
