@@ -6,6 +6,7 @@
  * The events of one backend are in order. Each belongs to that backend's next `statement` event. Relations and
  * databases are OIDs.
  */
+import type { TableShape } from './nonblocking/table-shapes.ts';
 
 /** The first line of a recording: the relations that existed when it started, by the OID of their database. */
 export type Catalog = Readonly<Record<number, RecordedDatabase>>;
@@ -14,6 +15,7 @@ export interface RecordedDatabase {
   readonly name: string;
   /** The database's relations by OID. Indexes created during the recording are added while the report is built. */
   readonly relations: Record<number, Relation>;
+  readonly shapes?: readonly TableShape[];
 }
 
 export interface Relation {
@@ -25,8 +27,6 @@ export interface Relation {
   readonly table: number;
   readonly file: number;
   readonly bytes: number;
-  /** For a table or a partitioned table, its schema and its name, without quotes. */
-  readonly names?: readonly [schema: string, name: string] | null;
   /** For a partition, the table that it belongs to. */
   readonly parent?: number | null;
   readonly isUnlogged?: boolean;

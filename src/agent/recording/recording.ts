@@ -11,6 +11,8 @@ import { ADMIN_DATABASE } from '../../compute/admin/admin.ts';
 import { withAdminSession } from '../../compute/admin/admin-sessions.ts';
 import type { Compute } from '../../compute/compute.ts';
 import type { Catalog, RecordedDatabase, RecordedEvent } from './events.ts';
+import { readTableShapes } from './nonblocking/table-shapes.ts';
+import type { Migration } from './nonblocking/target.ts';
 import { Report } from './report.ts';
 
 /** The size of the recording file at which the shim stops appending events. */
@@ -26,7 +28,6 @@ const RELATIONS = `
       'kind', c.relkind,
       'table', coalesce(toasted.oid, indrelid, c.oid)::int8,
       'file', c.relfilenode::int8,
-      'names', CASE WHEN c.relkind IN ('r', 'p', 'm') THEN ARRAY[nspname, c.relname] END,
       'parent', (SELECT inhparent::int8 FROM pg_inherits WHERE inhrelid = c.oid AND c.relispartition),
       'isUnlogged', c.relpersistence = 'u',
       'rowsPerPage', CASE WHEN c.reltuples > 0 THEN c.reltuples / nullif(c.relpages, 0) END,
@@ -48,7 +49,8 @@ export async function startRecording(compute: Compute): Promise<void> {
     await endSessions(admin);
     const catalog: Record<number, RecordedDatabase> = {};
     for (const { oid, name } of (await admin.query<{ oid: number; name: string }>(DATABASES)).rows) {
-      catalog[oid] = { name, relations: await readRelations(compute, name) };
+      const shapes = await withAdminSession(compute.adminAddress, name, readTableShapes);
+      catalog[oid] = { name, relations: await readRelations(compute, name), shapes };
     }
     compute.createRecording(JSON.stringify(catalog));
     await endSessions(admin);
@@ -70,22 +72,51 @@ export async function finishRecording(compute: Compute): Promise<Recording> {
     throw new StrataError('bad-request', `the recording reached its limit of ${formatBytes(FILE_BYTES_MAX)}: ${next}`);
   }
   let report: Report | undefined;
+  const texts: string[] = [];
   for await (const line of linesOf(file.createReadStream({ end: size - 1, autoClose: false, encoding: 'utf8' }))) {
-    if (report === undefined) report = new Report(JSON.parse(line) as Catalog);
-    else report.add(JSON.parse(line) as RecordedEvent);
+    if (report === undefined) {
+      report = new Report(JSON.parse(line) as Catalog);
+      continue;
+    }
+    const event = JSON.parse(line) as RecordedEvent;
+    report.add(event);
+    if (event.kind === 'statement') texts.push(event.sql);
   }
   const recording = report!.finish();
-  if (recording.longest_lock_ms === 0) return recording;
-  // Load the parser only if there is a lock to avoid.
-  const { withNonblockingSql } = await import('./nonblocking-sql.ts');
-  return withNonblockingSql(recording, report!.catalog);
+  return recording.longest_lock_ms === 0 ? recording : withAdvice(compute, recording, report!.catalog, texts);
 }
 
 /** Returns the size of each table, by the name under which a recording lists it. */
 export async function readTableSizes(compute: Compute, database: string): Promise<Record<string, number>> {
-  const tables = Object.values(await readRelations(compute, database)).filter(({ names }) => names);
+  const tables = Object.values(await readRelations(compute, database)).filter(({ kind }) => 'rpm'.includes(kind));
   const logged = tables.filter(({ isUnlogged }) => !isUnlogged);
   return Object.fromEntries(logged.map(({ name, bytes }) => [name, bytes]));
+}
+
+async function withAdvice(
+  compute: Compute,
+  recording: Recording,
+  catalog: Catalog,
+  texts: string[],
+): Promise<Recording> {
+  // Load the parser only if there is a lock to avoid.
+  const { loadParser, nonblockingAdvice } = await import('./nonblocking/nonblocking-sql.ts');
+  await loadParser();
+  const { rows } = await withAdminSession(compute.adminAddress, ADMIN_DATABASE, (admin) =>
+    admin.query<{ oid: number; name: string }>(DATABASES),
+  );
+  const migrations = new Map<string, Migration>();
+  for (const { oid, name } of rows) {
+    const statements = recording.statements.filter(({ database }) => database === catalog[oid]?.name);
+    if (statements.length === 0) continue;
+    const after = await withAdminSession(compute.adminAddress, name, readTableShapes);
+    migrations.set(catalog[oid]!.name, { before: catalog[oid]!.shapes ?? [], after, statements, texts });
+  }
+  const statements = recording.statements.map((statement) => {
+    const migration = migrations.get(statement.database);
+    return migration && !statement.error ? { ...statement, ...nonblockingAdvice(statement, migration) } : statement;
+  });
+  return { ...recording, statements };
 }
 
 async function readRelations(compute: Compute, database: string): Promise<RecordedDatabase['relations']> {

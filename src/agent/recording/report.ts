@@ -15,7 +15,7 @@ import { isIndexScanOfTable } from './index-scans.ts';
 import { heldUs, LockSpans, locksOf, type Span } from './lock-spans.ts';
 
 const STATEMENTS_MAX = 500;
-const TABLES_MAX = 50;
+export const TABLES_MAX = 50;
 const NEW_INDEX = { kind: 'i', file: 0, bytes: 0 };
 const LEADING_COMMENTS = /^(?:[\s;]+|--.*|\/\*(?:(?!\/\*)[^])*?\*\/)*/;
 

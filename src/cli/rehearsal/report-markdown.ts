@@ -42,6 +42,9 @@ export function rehearsalMarkdown(rehearsal: CheckedRehearsal): string {
   const alternatives = statements.flatMap(({ number, nonblocking_sql: steps }) =>
     steps ? [[`-- Instead of statement ${number}`, ...steps.map(printableSql)].join('\n')] : [],
   );
+  const reasons = statements.flatMap(({ number, no_nonblocking_reason: reason }) =>
+    reason === undefined ? [] : [`Statement ${number} has no alternative that does not block: ${code(reason)}`],
+  );
   const all = table(['#', 'Statement', 'Duration'], statements.map(columnsOf));
   const kept = branch === undefined ? [] : [`The result is in database branch ${code(branch)}.`];
   return [
@@ -61,7 +64,7 @@ export function rehearsalMarkdown(rehearsal: CheckedRehearsal): string {
     alternatives.length > 0
       ? `#### Without blocking\n\nCommit each statement separately.\n\n${codeBlock(alternatives)}`
       : '',
-    list([...omissions, ...warningsOf(rehearsal), ...notes.map(code)]),
+    list([...omissions, ...warningsOf(rehearsal), ...notes.map(code), ...reasons]),
     ...diffsOf(rehearsal).map(([title, text]) => `#### ${title}\n\n${codeBlock(text.split('\n'))}`),
     statements.length > notable.length ? `<details><summary>All statements</summary>\n\n${all}\n\n</details>` : '',
   ]

@@ -19,9 +19,10 @@ export function rehearsalText(rehearsal: CheckedRehearsal): string {
   const width = String(rehearsal.statement_count).length;
   const durationWidth = Math.max(0, ...shown.map((statement) => durationOf(statement).length));
   const statements = shown.flatMap((statement) => {
-    const { number, error, nonblocking_sql: steps } = statement;
+    const { number, error, nonblocking_sql: steps, no_nonblocking_reason: reason } = statement;
     const details = [...findingsOf(statement, oneLine), ...(error ? [`failed: ${oneLine(error.message)}`] : [])];
     const advice = steps ? ['to avoid that, commit each of these separately:', ...steps.map(indentedSql)] : [];
+    if (reason !== undefined) advice.push(`no alternative is shown, because ${oneLine(reason)}`);
     return [
       `${String(number).padStart(width)}  ${durationOf(statement).padEnd(durationWidth)}  ${shortSql(statement)}`,
       ...[...details.map((detail) => `! ${detail}`), ...advice].map((line) => ''.padStart(width + 2) + line),

@@ -18,11 +18,13 @@ function reportOf(text: string, count: number, waitMs = 0): CheckedRehearsal {
     rewrites: many(text, 50),
     scans: many(text, 50),
     nonblocking_sql: [text],
+    no_nonblocking_reason: text,
     error: { code: '22P02', message: `a row's value ${text}` },
   };
   const {
     error: _,
     nonblocking_sql: __,
+    no_nonblocking_reason: ___,
     ...plain
   } = { ...statement, locks: [], row_locks: [], rewrites: [], scans: [] };
   const points = { base_lsn: '0/1', lsn: '0/2' };

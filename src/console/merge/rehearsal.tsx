@@ -63,6 +63,9 @@ export function Rehearsal({ rehearsal }: { readonly rehearsal: ScriptRehearsal }
                       <pre>{each.nonblocking_sql.map((sql) => `${sql};`).join('\n')}</pre>
                     </details>
                   )}
+                  {each.no_nonblocking_reason !== undefined && (
+                    <div>No alternative is shown, because {each.no_nonblocking_reason}.</div>
+                  )}
                 </td>
                 <td class="number">{formatDuration(each.duration_ms)}</td>
                 <td>

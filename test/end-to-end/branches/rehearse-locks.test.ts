@@ -224,9 +224,7 @@ test("a report's alternatives give the same schema, and scan no blocked table", 
   const steps = original.statements.flatMap(({ sql, nonblocking_sql: each }) => each ?? assert.fail(sql));
   const alternative = await running(steps);
   assert.doesNotMatch(effectsOf(...alternative.statements), /scans|rewrites/);
-  // The indexes of partitions have other names.
-  const objectsOf = ({ schema }: Rehearsal) =>
-    schema!.databases.flatMap(({ objects }) => objects).filter(({ name }) => !/^events_1_.*idx$/.test(name));
+  const objectsOf = ({ schema }: Rehearsal) => schema!.databases.flatMap(({ objects }) => objects);
   assert.deepEqual(objectsOf(alternative), objectsOf(original));
 });
 

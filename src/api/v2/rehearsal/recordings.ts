@@ -49,6 +49,7 @@ const statement = record(
   {
     error: record({ code: text, message: text }),
     nonblocking_sql: described(list(text), 'Statements with the same result and only brief locks. Commit each one.'),
+    no_nonblocking_reason: described(text, 'Why a blocking index or constraint has no `nonblocking_sql`'),
   },
 );
 export type RecordedStatement = Static<typeof statement>;
