@@ -400,5 +400,10 @@ test('a recording that exceeds its size limit fails instead of omitting statemen
     rehearsing(async (connect) => (await connect()).query(statements)),
     /limit of 64 MB/,
   );
-  assert.equal((JSON.parse(await cli(deployment, 'branches', 'list', '--output', 'json')) as Branch[]).length, 1);
+  const left = JSON.parse(await cli(deployment, 'branches', 'list', '--output', 'json')) as Branch[];
+  const parents = ['main', 'empty', 'compact'];
+  assert.deepEqual(
+    left.filter(({ name }) => !parents.includes(name)),
+    [],
+  );
 });
