@@ -16,6 +16,9 @@ test("chooseStatements keeps a SQL patch's SET statements and the selected kinds
       .map((statement) => statement.replace(/^--.*\n/, ''));
   assert.deepEqual(chosen(true, false, false), [insert]);
   assert.deepEqual(chosen(false, true, true), [update, remove]);
+  const cascades = 'SELECT (conname)::boolean AS cascades FROM pg_constraint;';
+  for (const DELETE of [false, true])
+    assert.deepEqual(chooseStatements(cascades, { INSERT: true, UPDATE: true, DELETE }), DELETE ? [cascades] : []);
   const check = 'DO $patch$\nBEGIN PERFORM 1; END $patch$;';
   assert.deepEqual(chooseStatements(`${check}\n${update}`, { INSERT: false, UPDATE: true, DELETE: false }), [
     check,

@@ -21,6 +21,7 @@ export function chooseStatements(patch: string, wanted: Wanted): string[] {
     const verb = verbOf(statement);
     if (verb === 'DO' || (statement.includes('::boolean AS changed FROM') && verb === 'SELECT'))
       return wanted.UPDATE || wanted.DELETE;
+    if (statement.includes('::boolean AS cascades FROM') && verb === 'SELECT') return wanted.DELETE;
     return verb === 'SET' || (verb in wanted && wanted[verb as keyof Wanted]);
   });
 }

@@ -22,14 +22,14 @@ async function run(database: string, sql: string): Promise<unknown> {
   }
 }
 
-async function patchOf(was: string, is: string): Promise<string> {
+async function patchOf(was: string, is: string, table?: string): Promise<string> {
   const side = (name: string) => ({ databases: ['rows'], open: () => postgres.connect(name) });
   const compared: Pick<ComparedBranches, 'read'> = {
     read: (asked, reader) =>
       compareDatabases(side(was), side(is), { ...asked, changed: 'nobody knows', isBase: true }, reader),
   };
   let patch = '';
-  await writePatch(compared as ComparedBranches, { database: 'rows' }, async (text) => void (patch += text));
+  await writePatch(compared as ComparedBranches, { database: 'rows', table }, async (text) => void (patch += text));
   return patch;
 }
 
@@ -85,6 +85,46 @@ test("a diff's SQL patch fires no triggers or cascades, and rolls back on a cons
     await assert.rejects(run('old', `${written}; ${patch}`), new RegExp(`the patch would violate constraint ${name},`));
   }
   assert.deepEqual(await run('old', 'SELECT is_called FROM "$patch$_id_seq"'), [[false]]);
+  const asWriter = 'SET ROLE pg_write_all_data';
+  await assert.rejects(run('old', `${asWriter}; ${patch}`), /this role cannot disable triggers/);
   await run('old', patch);
   assert.doesNotMatch(await patchOf('old', 'new'), /INSERT|UPDATE|DELETE|setval/);
+});
+
+test("a diff's SQL patch fails if a foreign key would change a row that it does not list", async () => {
+  await run('template1', 'CREATE DATABASE shop');
+  await run(
+    'shop',
+    `CREATE TABLE customer (id int PRIMARY KEY, referrer int REFERENCES customer ON DELETE CASCADE);
+     CREATE TABLE orders (id int PRIMARY KEY, customer int REFERENCES customer ON DELETE CASCADE)
+       PARTITION BY RANGE (id);
+     CREATE TABLE part PARTITION OF orders DEFAULT;
+     CREATE TABLE visits (customer int REFERENCES customer ON DELETE SET NULL);
+     INSERT INTO customer VALUES (1), (2), (3); UPDATE customer SET referrer = 1 WHERE id = 3;
+     INSERT INTO orders VALUES (1, 1), (2, 2); INSERT INTO visits VALUES (1);
+     CREATE TABLE team (id int PRIMARY KEY, head int);
+     CREATE TABLE staff (id int PRIMARY KEY, team int REFERENCES team ON DELETE SET NULL);
+     INSERT INTO team VALUES (1, 1); INSERT INTO staff VALUES (1, 1);
+     ALTER TABLE team ADD FOREIGN KEY (head) REFERENCES staff ON DELETE SET NULL NOT VALID`,
+  );
+  for (const [name, sql] of Object.entries({
+    fewer: 'DELETE FROM customer WHERE id = 1',
+    closed: 'DELETE FROM team; DELETE FROM staff',
+  })) {
+    await run('template1', `CREATE DATABASE ${name} TEMPLATE shop`);
+    await run(name, sql);
+  }
+  const patch = await patchOf('shop', 'fewer');
+  for (const [table, row] of Object.entries({ orders: '7, 1', visits: '3', customer: '4, 3' })) {
+    const message = new RegExp(`a foreign key would change rows of ${table} that the patch does not list`);
+    await assert.rejects(run('shop', `INSERT INTO ${table} VALUES (${row}); ${patch}`), message);
+  }
+  await assert.rejects(run('shop', await patchOf('shop', 'fewer', 'customer')), /that the patch does not list/);
+
+  const cyclic = await patchOf('shop', 'closed');
+  await assert.rejects(run('shop', `INSERT INTO team VALUES (2, 1); ${cyclic}`), /would violate constraint team_head/);
+  await run('shop', cyclic);
+  await run('shop', `UPDATE orders SET id = 2 WHERE id = 2; ${patch}`);
+  const rows = 'SELECT id FROM customer UNION ALL SELECT id FROM orders UNION ALL SELECT id FROM team';
+  assert.deepEqual(await run('shop', rows), [[2], [2]]);
 });

@@ -15,26 +15,77 @@ import { arrayLiteral, literal } from '../../postgres/sql-text.ts';
 
 /**
  * Returns the SQL that a patch script runs first. It disables triggers, rules and foreign key actions if the script's
- * tables have any. Foreign keys that reference a primary key do not count, because the script orders its row changes so
- * that their actions never fire.
+ * tables have any, and fails if the role cannot do that. Foreign keys that reference a primary key do not count,
+ * because the script orders its row changes so that their actions fire only for later rows (see `withoutCascades()`).
+ *
+ * No order serves if tables in `deletedLast` reference each other and a delete sets the references to null.
  */
-export function withoutEffects(tables: readonly string[]): string {
+export function withoutEffects(tables: readonly string[], deletedLast: readonly string[]): string {
   // The patch script uses READ COMMITTED, because its final constraint check must see everything committed before the
   // check takes its lock.
   return (
     'SET TRANSACTION ISOLATION LEVEL READ COMMITTED;\n' +
-    block(`${declared(tables)}
-BEGIN
-  IF EXISTS (SELECT FROM pg_trigger WHERE ${isWritten('tgrelid')} AND tgenabled = 'O' AND NOT tgisinternal)
+    block(`${declared(tables)} last regclass[] = ${arrayLiteral(deletedLast)};
+  has_effects bool = EXISTS (SELECT FROM pg_trigger
+      WHERE ${isWritten('tgrelid')} AND tgenabled = 'O' AND NOT tgisinternal)
     OR EXISTS (SELECT FROM pg_constraint JOIN pg_index ON indexrelid = conindid
       WHERE contype = 'f' AND ${isWritten('confrelid')} AND NOT indisprimary AND ${HAS_ACTION})
-    OR EXISTS (SELECT FROM pg_rewrite WHERE ${isWritten('ev_class')}) THEN
+    OR EXISTS (SELECT FROM pg_rewrite WHERE ${isWritten('ev_class')});
+BEGIN
+  IF has_effects OR EXISTS (SELECT FROM pg_constraint
+    WHERE confdeltype IN ('n', 'd') AND ARRAY[conrelid, confrelid]::regclass[] <@ last) THEN
     SET LOCAL session_replication_role = replica;
   END IF;
 EXCEPTION WHEN insufficient_privilege THEN
-  RAISE WARNING '${EFFECTS_WARNING}';
+  IF has_effects THEN
+    RAISE insufficient_privilege USING MESSAGE = '${EFFECTS_ERROR}',
+      HINT = 'Use the role of a project owner, or run GRANT SET ON PARAMETER session_replication_role.';
+  END IF;
 END`)
   );
+}
+
+/**
+ * Returns the SQL to run before and after a script's deletes. `deleted` has their number for each table. The second
+ * part fails if the action of a foreign key has changed further rows, which the transaction's statistics show.
+ */
+export function withoutCascades(deleted: ReadonlyMap<string, number>): [before: string, after: string] {
+  const tables = [...deleted.keys()];
+  const counts = `SELECT child, sum(pg_stat_get_xact_tuples_deleted(part) + pg_stat_get_xact_tuples_updated(part)) AS n
+    FROM (SELECT DISTINCT COALESCE(pg_partition_root(conrelid), conrelid) AS child FROM pg_constraint
+        WHERE ${HAS_DELETE_ACTION} AND ${isWritten('confrelid')}) AS children,
+      LATERAL (SELECT child UNION SELECT relid FROM pg_partition_tree(child)) AS parts (part)
+    GROUP BY child`;
+  const before = `${declared(tables)}
+BEGIN
+  PERFORM set_config('strata_patch.changed_' || child::oid, n::text, true) FROM (${counts}) AS counts;
+  IF FOUND AND NOT current_setting('track_counts')::bool THEN
+    RAISE 'the patch needs track_counts to check the actions of foreign keys, so nothing was changed';
+  END IF;
+END`;
+  const after = `${declared(tables)} listed int8[] = '{${[...deleted.values()].join()}}'; other regclass;
+BEGIN
+  SELECT child INTO other FROM (${counts}) AS counts
+    WHERE n > current_setting('strata_patch.changed_' || child::oid)::int8
+      + COALESCE(listed[array_position(written, child)], 0);
+  IF FOUND THEN
+    RAISE USING MESSAGE = format('${CASCADE_ERROR}', other),
+      HINT = 'Generate the patch again for all tables, or first apply the patch of that table.';
+  END IF;
+END`;
+  return [block(before), block(after)];
+}
+
+/**
+ * Returns a query that fails by a cast if a delete from the table can run the action of a foreign key. It replaces
+ * `withoutCascades()` in a sharded database, whose router runs no DO block.
+ */
+export function cascadesRejected(table: string): string {
+  const message = literal(
+    `a patch cannot delete rows of ${table} in a sharded database, because this foreign key could change other rows: `,
+  );
+  return `SELECT (${message} || conname)::boolean AS cascades FROM pg_catalog.pg_constraint
+  WHERE ${HAS_DELETE_ACTION} AND confrelid = ${literal(table)}::regclass;\n`;
 }
 
 /**
@@ -44,6 +95,7 @@ END`)
 export function orphansNoted(tables: readonly string[]): string {
   return block(`${declared(tables)} rule record; orphans text;
 BEGIN
+  IF current_setting('session_replication_role') <> 'replica' THEN RETURN; END IF;
   FOR rule IN ${foreignKeys('NOT convalidated')}
   LOOP
     EXECUTE format('SELECT ARRAY(%s GROUP BY 1)::text', rule.breaking) INTO orphans;
@@ -90,9 +142,9 @@ END`);
 }
 
 const HAS_ACTION = `concat(confupdtype, confdeltype) ~ '[cnd]'`;
-const EFFECTS_WARNING =
-  'triggers and foreign key actions may make additional changes ' +
-  'because this role cannot set session_replication_role';
+const HAS_DELETE_ACTION = `confdeltype IN ('c', 'n', 'd')`;
+const EFFECTS_ERROR = 'this role cannot disable triggers and foreign key actions, so nothing was changed';
+const CASCADE_ERROR = 'a foreign key would change rows of %s that the patch does not list, so nothing was changed';
 const VIOLATION =
   'the patch would violate constraint %I, so nothing was changed: generate the patch again, or use a merge';
 

@@ -72,7 +72,13 @@ describe('the features of a branch on two shards', slow(), () => {
 
     const diff = ['branches', 'diff', 'main', 'main', '--to', time, '--database', 'stratadb', '--sql'];
     assert.match(await cli(...diff), /^-- a sharded database rejects a patch of all tables: .* --table$/m);
-    await platform.psql(await cli(...diff, '--table', 'lines'), url);
+    const patch = await cli(...diff, '--table', 'lines');
+    for (const later of ['DELETE FROM lines WHERE k = 2', 'UPDATE lines SET order_id = 0 WHERE k = 6'])
+      await assert.rejects(sql(patch.replace('BEGIN;', `BEGIN; ${later};`)), /are no longer as expected/);
+    await sql('CREATE TABLE marks (k bigint NOT NULL, n int, FOREIGN KEY (k, n) REFERENCES lines ON DELETE CASCADE)');
+    await assert.rejects(sql(patch), /this foreign key could change other rows: marks_k_n_fkey/);
+    await sql('DROP TABLE marks');
+    await platform.psql(patch, url);
     assert.equal(await sql('TABLE lines ORDER BY k, n'), rows);
   });
 
