@@ -6,6 +6,7 @@
 import type { Range } from '../base/ranges.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { RowlessTerms } from './merge/rowless.ts';
+import type { SideCommits } from './history/side-commits.ts';
 import type { ChangedRows } from './pageserver.ts';
 import type { BucketRange } from './shards/layout.ts';
 
@@ -337,6 +338,8 @@ export interface RowMerge {
   readonly isSchemaOnly?: boolean;
   /** Set with `isSchemaOnly`, to find the data steps that the merge would drop. */
   readonly withoutRows?: RowlessTerms | undefined;
+  /** `histories` are the tables that record migrations, as `schema.name`. */
+  readonly readCommits?: ((side: MergeSide, histories: readonly string[]) => Promise<SideCommits>) | undefined;
   /** The stored records of earlier merges, one for each table to which a merge wrote rows, oldest first. */
   readonly earlier?: readonly EarlierTable[];
   /**

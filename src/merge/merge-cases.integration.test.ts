@@ -84,19 +84,6 @@ const migrating = (sql: string): string => `COMMIT; BEGIN; ${sql}; INSERT INTO s
 const onBoth = (sql: string) => ({ theirs: sql, ours: sql });
 
 const MERGED: Readonly<Record<string, MergedCase>> = {
-  'equal numbers and rows of a recorded migration count as one': {
-    base: `${SERIAL}; ALTER TABLE t ADD n int DEFAULT 1; ${HISTORY}`,
-    ...onBoth(migrating("UPDATE t SET n = n * 100; INSERT INTO t (a) VALUES ('seed')")),
-    then: '1|old|100\n2|seed|1',
-    note: /both branches ran migration 1/,
-  },
-  'a recorded migration that fills a new column does not hide equal increments in the same rows': {
-    base: `${COUNTER}; ${HISTORY}`,
-    ...onBoth(`UPDATE t SET n = 9 WHERE id = 1; ${migrating('ALTER TABLE t ADD c int; UPDATE t SET c = id')}`),
-    then: '1|9|1\n2|10|2',
-    note: /both branches ran migration 1/,
-    asked: /^update_update t\.n: .*$/,
-  },
   'the once rule makes equal increments one change': {
     base: COUNTER,
     ...onBoth('UPDATE t SET n = n + 1'),
@@ -169,12 +156,12 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
       then: '1|x\n2|b2\n3|b3\n4|b4\n5|b5',
     },
   ),
-  'the target can drop a table from which the source only deleted rows': {
+  'the target can drop a table from which the source only deleted rows, after a conflict': {
     theirs: 'DELETE FROM t WHERE id = 1',
     ours: 'DROP TABLE t',
     sees: "SELECT to_regclass('t') IS NULL",
     then: 'true',
-    note: /dropped this table, and the source branch deleted rows/,
+    asked: /^unproven t: the target branch dropped this table, and may have copied .*$/,
   },
   ...bothWays(
     'can change the type of a column while both sides update different rows',

@@ -60,7 +60,8 @@ import { readCells, readTables, type Table } from './core/tables.ts';
 import { asPlatformWith, type MergeRole, type UserPrivileges } from './core/user-privileges.ts';
 import { RepairScript, type RepairSteps } from './repair/repair-script.ts';
 import { findMergeScope, type MergeScope } from './scope/merge-scope.ts';
-import { doubtReplacedInSource, doubtReplacedInTarget } from './rows/altered/replaced-copies.ts';
+import { RecordedMigrations } from './rows/altered/recorded-migrations.ts';
+import { doubtDroppedInSource, doubtReplacedInSource, doubtReplacedInTarget } from './rows/altered/replaced-copies.ts';
 import { checkFiredTriggers, notesOnSharedMigration } from './verify/repeated-effects.ts';
 import { readUnmergedChanges, type UnmergedChanges } from './verify/unmerged-changes.ts';
 import { verifySchema } from './verify/verify-schema.ts';
@@ -135,6 +136,7 @@ class Merger {
   #step: SchemaStep = NO_STEP;
   #retyped: RetypedColumns = { withoutCast: new Set(), converted: new Set(), unwritten: new Map() };
   readonly #conversions = new Conversions();
+  #migrations: RecordedMigrations | undefined;
   #dataSteps: DataSteps | undefined;
   #unmerged: UnmergedChanges | undefined;
   /**
@@ -230,7 +232,7 @@ class Merger {
     const rows = new ChangeMerge({
       ...{ sides, merge: this.#merge, conflicts: this.#conflicts, timeZone },
       ...{ role: this.#role, newColumns: this.#step.newColumns, retyped: this.#retyped, own: this.#own },
-      ...{ conversions: this.#conversions, spools, repair, locksTables },
+      ...{ conversions: this.#conversions, migrations: this.#migrations!, spools, repair, locksTables },
     });
     if (this.#isClean) {
       const edited = await mergeEditedRows(this.#ours, this.#editedTables, this.#role, this.#conflicts);
@@ -470,9 +472,14 @@ class Merger {
     // Make the base and the source read-only, so that user code cannot change the data being merged.
     await Promise.all([this.#base, this.#theirs].map((client) => client.query('SET TRANSACTION READ ONLY')));
     if (this.#isClean && !isPicked) this.#unmerged = await readUnmergedChanges(sides, this.#rights, isSame);
+    this.#migrations = new RecordedMigrations({ sides, merge: this.#merge, role: this.#role });
+    if (this.#isClean) await this.#migrations.read({ base: before, theirs: after, ours: own }, options);
     if (this.#isClean) await this.#dataSteps?.examine({ base: before, theirs: after, ours: own });
-    if (this.#isClean && this.#merge.isSchemaOnly !== true)
-      await doubtReplacedInSource(renames.replaced, { ...sides, role: this.#role }, this.#conflicts);
+    if (this.#isClean && this.#merge.isSchemaOnly !== true) {
+      const clients = { ...sides, role: this.#role };
+      await doubtReplacedInSource(renames.replaced, clients, this.#conflicts);
+      if (!isPicked) await doubtDroppedInSource({ base: before, theirs: after, ours: own }, clients, this.#conflicts);
+    }
     const restoring = this.#restoring(before, after);
     if (this.#isClean && (!isSame || restoring !== undefined)) {
       const assumesValues: AssumesValues = async (table, column) =>

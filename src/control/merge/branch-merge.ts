@@ -43,6 +43,7 @@ import { BranchChangedError, rejectStalePreview } from './stale-preview.ts';
 import { mergeAfterRehearsal } from './rehearsal.ts';
 import { requireConfirmed, rowlessTerms, unverifiedIn } from './rowless-merges.ts';
 import { sequenceStepsOf } from './sequence-steps.ts';
+import { commitReader } from './side-commits.ts';
 import { checkTraits, withOtherShards } from './sharded-merges.ts';
 import { currentLayout } from '../metadata/shard-layouts.ts';
 import { rejectMaskedRows } from './masked-merges.ts';
@@ -256,11 +257,12 @@ async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): 
         ? undefined
         : await sequenceStepsOf(parts, pair, isPreview ? undefined : held.endpointId);
     const merges = compared.flatMap(({ group, compared: { sides } }) =>
-      group.map(({ database, history }) => ({
+      group.map(({ database, history, points }) => ({
         ...{ ...common, ...sides, ...history, database, sequenceSteps },
         // Earlier merges have recorded the OIDs of the target's objects, which a stand-in does not share.
         ...(copied.id !== branch.id && { counterparts: { theirs: history.counterparts?.theirs, ours: undefined } }),
         ...{ isSchemaOnly: rowless.has(database), withoutRows: rowless.get(database) },
+        readCommits: commitReader(parts, pair, { database, base: points.base! }),
       })),
     );
     const ranges = reverted ? [reverted] : undone?.map(rangeOf);

@@ -36,6 +36,17 @@ const COLUMN_SEQUENCES = `(
 
 const SEQUENCE = `SELECT sequence::regclass::text AS name FROM ${COLUMN_SEQUENCES} WHERE relation = $1 AND number = $2`;
 
+/** `$3` has the names that ORMs give to the sequence of a table's key, if the client calls `nextval` itself. */
+const RELATED_SEQUENCE = `SELECT FROM pg_sequence WHERE seqrelid IN (
+  SELECT objid FROM pg_depend
+  WHERE classid = 'pg_class'::regclass AND refclassid = classid AND refobjid = $1 AND refobjsubid = $2
+  UNION ALL
+  SELECT refobjid FROM pg_attrdef d JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = d.oid
+  WHERE adrelid = $1 AND adnum = $2 AND refclassid = 'pg_class'::regclass
+  UNION ALL
+  SELECT oid FROM pg_class
+  WHERE relname = ANY ($3::name[]) AND relnamespace = (SELECT relnamespace FROM pg_class WHERE oid = $1))`;
+
 const NUMBERED = `SELECT json_build_object(
     'table', json_build_object('schema', n.nspname, 'name', c.relname, 'isPartitioned', c.relkind = 'p'),
     'name', attname,
@@ -57,6 +68,13 @@ const NUMBERED = `SELECT json_build_object(
 /** Returns the SQL name of the column's sequence, or undefined if it has none. */
 export async function sequenceOf(client: Client, table: Table, column: Column): Promise<string | undefined> {
   return (await client.query<{ name: string }>(SEQUENCE, [table.oid, column.number])).rows[0]?.name;
+}
+
+/** Returns true if the column's default uses a sequence in any way, or if a sequence belongs to it by owner or name. */
+export async function mayUseSequence(client: Client, table: Table, column: Column): Promise<boolean> {
+  const isCounted = table.key?.length === 1 && /^(?:smallint|integer|bigint|numeric)$/.test(column.bareType);
+  const names = isCounted ? [`${table.name}_seq`, `${table.name}_${column.name}_seq`, 'hibernate_sequence'] : [];
+  return (await client.query(RELATED_SEQUENCE, [table.oid, column.number, names])).rows.length > 0;
 }
 
 /** Returns all columns that have a sequence, keyed by `"schema"."table"."column"`. */

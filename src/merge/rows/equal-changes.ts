@@ -1,16 +1,13 @@
 /**
  * Finds the equal changes of both sides that may be two changes: two sales that leave the same stock, or two orders
- * that got the same ID. They are conflicts, unless a migration that both sides have recorded made them.
- *
- * A row's `xmin` shows that such a migration was the last to write it in the source. That does not explain all of the
- * row's changes if the migration has also filled a new column in the row, or has rewritten the table.
+ * that got the same ID. They are conflicts, unless only migrations that both sides have recorded can have made them
+ * in the source.
  */
 import type { Cells, MergeRule, RowChange } from '../../api/row-comparison.ts';
-import { arrayLiteral, ownRows, quoteName } from '../../postgres/sql-text.ts';
-import { hasOldFile } from '../core/added-column-values.ts';
+import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
 import { type ConflictMessage, verbatimMessage } from '../core/conflict-messages.ts';
-import { sequenceOf } from '../core/key-sequence.ts';
+import { mayUseSequence, sequenceOf } from '../core/key-sequence.ts';
 import { hasEqualNumberChange } from '../core/merge-json.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import type { KeyedTable } from '../core/row-statements.ts';
@@ -18,7 +15,7 @@ import { readCells } from '../core/tables.ts';
 import { AS_PICKED, type CellConflict, SUMMED_AS } from '../core/three-way.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import type { ComparedColumns } from './ambiguous-changes.ts';
-import type { MigrationXids } from './tool-tables.ts';
+import type { RecordedMigrations } from './altered/recorded-migrations.ts';
 
 export interface EqualConflict extends CellConflict {
   readonly why: ConflictMessage;
@@ -26,7 +23,7 @@ export interface EqualConflict extends CellConflict {
 
 interface Options {
   readonly rules: readonly (MergeRule | undefined)[];
-  readonly migrationXids: MigrationXids;
+  readonly migrations: RecordedMigrations;
   readonly isUndo: boolean;
 }
 
@@ -53,14 +50,19 @@ const GENERATED_KEY = verbatimMessage(
   `both branches took this key from a sequence: use the renumber rule to keep both rows, ${ONCE}`,
 );
 
+const DERIVED_KEY = verbatimMessage(
+  `both branches took this key from a sequence: to keep both rows, change the key in one branch; or use the table's ` +
+    'once rule if they are one change',
+);
+
 export class EqualChanges {
   readonly #sides: MergedSides;
   readonly #pair: TablePair;
   readonly #keyed: KeyedTable;
   readonly #columns: ComparedColumns;
   readonly #options: Options;
-  /** The columns of foreign keys, whose numbers are no quantities, and whether a sequence generates the key. */
-  #facts: { readonly referencing: readonly (string | null)[]; readonly isGenerated: boolean } | undefined;
+  /** The columns of foreign keys, whose numbers are no quantities, and the message for a key from a sequence. */
+  #facts: { readonly referencing: readonly (string | null)[]; readonly ofKey: ConflictMessage | undefined } | undefined;
 
   constructor(sides: MergedSides, pair: TablePair, keyed: KeyedTable, columns: ComparedColumns, options: Options) {
     this.#sides = sides;
@@ -80,10 +82,15 @@ export class EqualChanges {
       const conflicts = await (change.kind === 'insert' ? this.#ofInsert(change, ours) : this.#ofUpdate(change, ours));
       if (conflicts.length > 0) found.set(change, conflicts);
     }
-    for (const change of await this.#migrated([...found.keys()])) {
+    const isShared = found.size === 0 ? undefined : this.#options.migrations.sharedChangesOf(this.#pair.afterTable);
+    if (isShared === undefined) return found;
+    const xmins = await this.#readXmins([...found.keys()]);
+    for (const [change, conflicts] of found) {
+      const xmin = xmins.get(JSON.stringify(this.#keyOf(change.source ?? change)));
+      if (xmin === undefined) continue;
       found.set(
         change,
-        found.get(change)!.filter(({ column }) => !this.#isExplained(change, column)),
+        conflicts.filter(({ column }) => !isShared(xmin, this.#isNew(column) ? 'new column' : change.kind)),
       );
     }
     return found;
@@ -100,9 +107,9 @@ export class EqualChanges {
   async #ofInsert(change: Extract<Change, { kind: 'insert' }>, ours: Cells): Promise<EqualConflict[]> {
     // A revert finds a deleted row that was put back. Under `renumber`, only rows that are the same share a key.
     if (this.#options.isUndo || this.#options.rules.includes('renumber')) return [];
-    const { isGenerated } = await this.#readFacts();
+    const { ofKey } = await this.#readFacts();
     const isPaired = this.#keyOf(change).join() !== this.#keyOf(change.source ?? change).join();
-    if (isGenerated) return isPaired ? [] : [{ kind: 'insert_exists', why: GENERATED_KEY }];
+    if (ofKey !== undefined) return isPaired ? [] : [{ kind: 'insert_exists', why: ofKey }];
     if (this.#keyed.table.extension !== null) return []; // A configuration table has no counters.
     const { columns, key } = this.#pair.table;
     const equal = change.after.flatMap((cell, at) =>
@@ -131,35 +138,28 @@ export class EqualChanges {
   async #readFacts() {
     if (this.#facts !== undefined) return this.#facts;
     const { table, key } = this.#keyed;
-    let isGenerated = false;
-    for (const column of key) isGenerated ||= (await sequenceOf(this.#sides.ours, table, column)) !== undefined;
+    let ofKey: ConflictMessage | undefined;
+    for (const column of key) {
+      if ((await sequenceOf(this.#sides.ours, table, column)) !== undefined) ofKey = GENERATED_KEY;
+      else if (await mayUseSequence(this.#sides.ours, table, column)) ofKey ??= DERIVED_KEY;
+    }
     const referencing = (await readCells(this.#sides.ours, REFERENCING, [table.oid])).flat();
-    return (this.#facts = { referencing, isGenerated });
+    return (this.#facts = { referencing, ofKey });
   }
 
-  /** Returns the changes whose rows a shared migration was the last to write in the source. */
-  async #migrated(changes: readonly Write[]): Promise<Write[]> {
-    const { shared } = this.#options.migrationXids;
-    if (shared.length === 0 || changes.length === 0) return [];
+  /** Returns the last writer of each change's row in the source, by its key as JSON. */
+  async #readXmins(changes: readonly Write[]): Promise<Map<string, number>> {
     const { afterTable, table } = this.#pair;
     const keys = changes.map((change) => this.#keyOf(change.source ?? change));
-    const text = `SELECT ${table.key.map((name) => quoteName(name)).join(', ')} FROM ${ownRows(afterTable)}
-      WHERE ${hasKeyIn(keyColumns(afterTable, table.key), keys)} AND xmin = ANY (${arrayLiteral(shared)}::xid[])`;
-    const found = new Set((await readCells(this.#sides.theirs, text)).map((key) => JSON.stringify(key)));
-    return changes.filter((_, at) => found.has(JSON.stringify(keys[at])));
+    const text = `SELECT xmin, ${table.key.map((name) => quoteName(name)).join(', ')} FROM ${ownRows(afterTable)}
+      WHERE ${hasKeyIn(keyColumns(afterTable, table.key), keys)}`;
+    const rows = await readCells(this.#sides.theirs, text);
+    return new Map(rows.map(([xmin, ...key]) => [JSON.stringify(key), Number(xmin)]));
   }
 
-  /** Returns true if a migration that wrote the row must have made the change in `column`, or inserted the row. */
-  #isExplained(change: Write, column: number | undefined): boolean {
-    const { beforeTable, afterTable, table } = this.#pair;
-    if (beforeTable === undefined) return true;
-    const isAltered = (at: number): boolean =>
-      table.retyped?.includes(table.columns[at]!) === true ||
-      beforeTable.columns.every(({ name }) => name !== table.columns[at]);
-    if (column !== undefined && isAltered(column)) return true;
-    if (!hasOldFile(beforeTable, afterTable)) return false;
-    if (change.kind === 'update') return !change.after.some((cell, at) => cell !== change.before[at] && isAltered(at));
-    return !table.columns.some((name, at) => isAltered(at) && !this.#pair.ownColumns.includes(name));
+  #isNew(column: number | undefined): boolean {
+    const { beforeTable, table } = this.#pair;
+    return column !== undefined && beforeTable?.columns.every(({ name }) => name !== table.columns[column]) === true;
   }
 
   #keyOf(change: RowChange): Cells {

@@ -24,6 +24,8 @@ import { conflictMessage, verbatimMessage } from '../core/conflict-messages.ts';
 import { BOTH_SIDES, type Conflicts } from '../core/conflicts.ts';
 import type { WrittenTable } from './constraints.ts';
 import type { Conversions } from './altered/conversions.ts';
+import { MissedRows } from './altered/missed-rows.ts';
+import { missedDeletes } from './altered/replaced-copies.ts';
 import { SharedKeys } from './altered/shared-keys.ts';
 import { readNewNumbers, separateNewNumbers } from './altered/new-numbers.ts';
 import { inKeyOrder } from './key-order.ts';
@@ -38,6 +40,7 @@ import { OWN_PATH } from '../core/owners-path.ts';
 import { IS_DATA_EXCEPTION, selectPicked } from './cherry-picked-keys.ts';
 import { EarlierCherryPicks, CherryPickRecorder } from './earlier-cherry-picks.ts';
 import { PREFETCH_MIN, prefetchAhead, prefetchAsChanged } from '../diff/prefetch.ts';
+import type { RecordedMigrations } from './altered/recorded-migrations.ts';
 import { asOfNow, namesOf } from './recorded-tables.ts';
 import {
   type Ids,
@@ -100,9 +103,6 @@ const APPLIED_TWICE =
 const MAY_BE_REVERTED =
   'the table has no key, and a later commit or revert has already made some of the same changes: ' +
   'resolve with ours to skip those, or individually with theirs to make them again';
-const DELETES_SKIPPED =
-  'the target branch dropped this table, and the source branch deleted rows from it: ' +
-  'if the target copied those rows elsewhere, delete them there';
 const RELATION = `SELECT FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $1 AND relname = $2`;
 const NO_OBJECTS = {
   problem: 'large objects are not cherry-picked, so a copied OID may refer to another object, or to none',
@@ -121,6 +121,7 @@ export interface ChangesToMerge {
   readonly newColumns: ReadonlySet<string>;
   readonly retyped: RetypedColumns;
   readonly conversions: Conversions;
+  readonly migrations: RecordedMigrations;
   /**
    * The target's table definitions from before the merge. They show which columns only the target has
    * (`PairOptions.own`).
@@ -230,6 +231,7 @@ export class ChangeMerge {
     await Promise.all(all.map((client) => client.query('SAVEPOINT tables')));
     try {
       const translated = await this.#tools.translate(pairs, (table) => this.#targetOf(table));
+      await this.#checkMigrations(translated);
       if (!(await this.#hasOldNumbers(translated))) await this.#mergeTables(translated);
     } catch (error) {
       if (!(error instanceof DatabaseError) || this.#pair === undefined) throw error;
@@ -287,6 +289,26 @@ export class ChangeMerge {
         conflicts.notes.push(`${schema}.${name}: ${why}`);
       }
     }
+  }
+
+  /** Checks the recorded migrations of each side against the other side's writes. */
+  async #checkMigrations(all: readonly TablePair[]): Promise<void> {
+    const { sides, merge, role, migrations } = this.#context;
+    if (!migrations.has('theirs', 'own') && !migrations.has('ours', 'own')) return;
+    const pairs = all
+      .filter(({ afterTable }) => toolTableOf(afterTable) === undefined)
+      .filter(({ table }) => merge.pick?.some((each) => isNamed(table, each.table)) !== false);
+    if (role !== undefined) await Promise.all([sides.base, sides.theirs].map((client) => client.query(OWN_PATH)));
+    const missed = new MissedRows(this.#context, migrations);
+    for (const pair of pairs) {
+      const target = this.#targetOf(pair.afterTable);
+      if (target === undefined || pair.beforeTable === undefined) continue;
+      this.#pair = pair;
+      // A cherry-pick does not apply the source's migrations.
+      if (merge.pick === undefined) await missed.check('theirs', pair, target);
+      await missed.check('ours', pair, target);
+    }
+    await role?.actAsMergeRole();
   }
 
   async #lockChanged(pairs: readonly TablePair[]): Promise<void> {
@@ -400,7 +422,7 @@ export class ChangeMerge {
       merge.isUndo !== true || !table.columns.some((name) => newColumns.has(columnKey(table.schema, table.name, name)));
     let skipsEqual = isOnce || (merge.hasPartlyCome === true && mayRepeat);
     const isOfTool = this.#tools.toolOf(pair) !== undefined;
-    const hasSharedMigration = !hasKey && (await this.#tools.hasSharedRows(pair.afterTable));
+    const hasSharedMigration = !hasKey && this.#context.migrations.mayHaveShared(pair.afterTable);
     const isCounted =
       !hasKey &&
       target !== undefined &&
@@ -429,11 +451,7 @@ export class ChangeMerge {
       if (come !== undefined) await role?.actAsOwnerOf(target);
       merging ??= new TableMerge(sides, pair, target, conflicts, {
         ...{ newColumns, converted: retyped.converted, rules: table.columns.map((name) => this.#ruleOf(pair, name)) },
-        ...{
-          isBaseUnsure,
-          migrationXids: isOfTool ? { shared: [], sourceOnly: [] } : this.#tools.xids,
-          isUndo: merge.isUndo === true,
-        },
+        ...{ isBaseUnsure, migrations: this.#context.migrations, isUndo: merge.isUndo === true },
         countsEqualOnce: isOnce || isOfTool || isBaseUnsure || mayHaveReverted(merge, target),
         conflictAdvice: this.#tools.toolOf(pair)?.conflictAdvice,
         listedRows: merge.listedRows,
@@ -506,8 +524,7 @@ export class ChangeMerge {
     const { sides, conflicts } = this.#context;
     if (changes.some(({ kind }) => kind !== 'delete')) return false;
     if ((await sides.ours.query(RELATION, [table.schema, table.name])).rowCount !== 0) return false;
-    const note = `${table.schema}.${table.name}: ${DELETES_SKIPPED}`;
-    if (!conflicts.notes.includes(note)) conflicts.notes.push(note);
+    conflicts.doubt(missedDeletes('ours', table));
     return true;
   }
 

@@ -25,7 +25,7 @@ import { Backfills } from './altered/backfills.ts';
 import { MissingColumns } from './altered/missing-columns.ts';
 import { AmbiguousChanges } from './ambiguous-changes.ts';
 import { EqualChanges, type EqualConflict } from './equal-changes.ts';
-import type { MigrationXids } from './tool-tables.ts';
+import type { RecordedMigrations } from './altered/recorded-migrations.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import type { WrittenRow, WrittenTable } from './constraints.ts';
 import { KeylessDeletes } from './keyless-deletes.ts';
@@ -139,7 +139,7 @@ export interface TableMergeOptions {
   readonly isUndo: boolean;
   /** True if identical changes of both sides count as one, whatever has made them. */
   readonly countsEqualOnce: boolean;
-  readonly migrationXids: MigrationXids;
+  readonly migrations: RecordedMigrations;
   readonly spools: SpoolStore;
   /** Receives each write, if the merge produces a repair script. */
   readonly repair: RepairScript | undefined;
@@ -246,7 +246,7 @@ export class TableMerge {
       this.#ambiguous = new AmbiguousChanges(sides, pair, this.#keyed, compared);
       if (!options.countsEqualOnce) this.#equal = new EqualChanges(sides, pair, this.#keyed, compared, options);
     }
-    this.#backfills = new Backfills(sides, pair, target, compared, options.migrationXids.sourceOnly);
+    this.#backfills = new Backfills(sides, pair, target, compared);
     this.#missing = new MissingColumns(sides.base, pair, target);
     this.counts = { schema: target.schema, name: target.name, inserted: 0, updated: 0, deleted: 0 };
     this.#listed = new ListedRows(columns, this.#keyAt, options.listedRows ?? 0);
@@ -267,9 +267,10 @@ export class TableMerge {
     await prefetchRows(this.#client, this.#keyed, keys);
   }
 
-  async apply(changes: readonly MergedChange[]): Promise<void> {
-    await this.#missing.see(changes);
-    await this.#backfills.see(changes);
+  async apply(given: readonly MergedChange[]): Promise<void> {
+    await this.#missing.see(given);
+    await this.#backfills.see(given);
+    const changes = this.#backfills.withDefaults(given);
     if (this.#keyAt.length === 0) return this.#applyWhole(changes);
     this.#ambiguous?.seeChanges(changes);
     const left = await this.#updateUntouched(changes);

@@ -40,19 +40,11 @@ interface MatchedTable {
   readonly ids: ReadonlyMap<NamedCells, string>;
 }
 
-/** The IDs of the source's transactions that have run migrations since the merge base. */
-export interface MigrationXids {
-  /** Those of the migrations that the target has run too. */
-  readonly shared: string[];
-  readonly sourceOnly: string[];
-}
-
 export const SHARED_MIGRATION =
   'this counts as one run, but if a branch has since dropped or renamed an object that it created, ' +
   'the merge can bring that object back';
 
 export class ToolTables {
-  readonly xids: MigrationXids = { shared: [], sourceOnly: [] };
   readonly #context: Context;
   /** The migration tools' tables whose rows have been matched across branches, keyed by the source's table. */
   readonly #matched = new Map<Table, MatchedTable>();
@@ -88,7 +80,6 @@ export class ToolTables {
         isReferenced: target.isReferenced,
       });
       this.#matched.set(pair.afterTable, { tool, target, rows, ids });
-      if (tool.migration !== undefined && merge.isUndo !== true) await this.#readXids(pair.afterTable);
       const [base, theirs] = [rows.base, rows.theirs].map(
         (all): Ids => new Map(all.map((row) => [row[key.name]!, ids.get(row)!] as const).filter(([a, b]) => a !== b)),
       );
@@ -98,28 +89,6 @@ export class ToolTables {
       this.#numbering = await Numbering.of(this.#keys, [sides.theirs, sides.ours]);
     }
     return pairs.map((pair) => this.#translated(pair));
-  }
-
-  async #readXids(table: Table): Promise<void> {
-    const { tool, rows, ids } = this.#matched.get(table)!;
-    const [key] = tool.columns;
-    const [inBase, inOurs] = [new Set(rows.base.map((row) => ids.get(row))), new Set(rows.ours.map((row) => row[key]))];
-    const added = new Map(rows.theirs.flatMap((row) => (inBase.has(ids.get(row)) ? [] : [[row[key], ids.get(row)]])));
-    if (added.size === 0) return;
-    const text = `SELECT ${quoteName(key)}, xmin, cmin FROM ${ownRows(table)}`;
-    for (const [id, xid, command] of await readCells(this.#context.sides.theirs, text)) {
-      if (!added.has(id)) continue;
-      const length = 1 + (command === '0' ? (tool.recordedAfter ?? 0) : 0);
-      const xids = Array.from({ length }, (_, back) => String(Number(xid) - back));
-      this.xids[inOurs.has(added.get(id)) ? 'shared' : 'sourceOnly'].push(...xids);
-    }
-  }
-
-  /** Returns true if a migration that both sides have run wrote rows of this table of the source. */
-  async hasSharedRows(table: Table): Promise<boolean> {
-    if (this.xids.shared.length === 0) return false;
-    const text = `SELECT FROM ${ownRows(table)} WHERE xmin = ANY ($1::xid[]) LIMIT 1`;
-    return (await readCells(this.#context.sides.theirs, text, [this.xids.shared])).length > 0;
   }
 
   toolOf(pair: TablePair): ToolTable | undefined {

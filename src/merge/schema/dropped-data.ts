@@ -107,6 +107,20 @@ export async function hasChangedTable({ base, ours, role }: Compared, of: Name):
   return hasChanged;
 }
 
+/** Returns true if the target has deleted rows of the table, and has written no others. The table stays locked. */
+export async function hasOnlyDeletes({ base, ours, role }: Compared, of: Name): Promise<boolean> {
+  await role?.actAsOwnerOf(of);
+  const [before, now] = await Promise.all([readNamed(base, [of]), readNamed(ours, [of])]);
+  await lockTables(ours, [ownRows(now[0]!)], 'SHARE');
+  let isOnly = false;
+  for await (const changes of compareRows(base, ours, pairTables(before, now, WHOLE).pairs[0]!)) {
+    isOnly = changes.every(({ kind }) => kind === 'delete');
+    if (!isOnly) break;
+  }
+  await role?.actAsMergeRole();
+  return isOnly;
+}
+
 /** Returns a table that is not partitioned, and all tables that inherit from it. */
 export async function heirsOf(client: Client, { schema, name }: Name): Promise<Name[]> {
   return (await client.query<Name>(INHERITING_TABLES, [quoteName(schema, name)])).rows;

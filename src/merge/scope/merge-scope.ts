@@ -18,6 +18,11 @@ export interface MergeScope extends Pick<Scope, 'hasCatalogChanges'> {
   readUnchanged(): Promise<(counterparts: Counterparts) => Counterparts>;
 }
 
+/** The default names of the tables that record migrations. They are in scope, so that the target's are found. */
+const HISTORY_NAMES = [
+  ...['django_migrations', 'schema_migrations', '_prisma_migrations', '__drizzle_migrations'],
+  ...['knex_migrations', 'flyway_schema_history', 'alembic_version'],
+];
 const NAMED_CATALOGS = [
   'pg_namespace',
   'pg_class',
@@ -52,7 +57,7 @@ export async function findMergeScope(
     ],
     changed: comparison.changed,
     databaseOids,
-    tables: [...merge.rules.keys(), ...pick.map(({ table }) => table)],
+    tables: [...merge.rules.keys(), ...pick.map(({ table }) => table), ...HISTORY_NAMES],
   });
   if (scope === undefined) return undefined;
   return {

@@ -2,14 +2,14 @@
  * Finds the backfills of one side that have missed the other side's writes. The merge cannot repeat the statement, so
  * new rows would lack their value, and updated rows could keep one that was computed from their old cells.
  *
- * A column counts as backfilled if most old rows got a value. It must be new, or a recorded migration must have
- * written it. Fewer values are taken for an application's writes.
+ * A new column counts as backfilled if most old rows got a value. Fewer values are taken for an application's writes,
+ * unless a recorded migration has written them (missed-rows.ts).
  */
 import type { Client } from 'pg';
 import type { Cells, MergedTable, MergeSide, RowChange } from '../../../api/row-comparison.ts';
 import { arrayLiteral, ownRows, quoteName } from '../../../postgres/sql-text.ts';
-import { hasOldFile, oldCellOf } from '../../core/added-column-values.ts';
-import type { Conflicts } from '../../core/conflicts.ts';
+import { constantDefaultOf, oldCellOf } from '../../core/added-column-values.ts';
+import type { Conflicts, Doubt } from '../../core/conflicts.ts';
 import type { MergedSides } from '../../core/open-merge.ts';
 import { lineOf } from '../../core/row-statements.ts';
 import { readCells, type Table } from '../../core/tables.ts';
@@ -20,11 +20,10 @@ import type { ComparedColumns } from '../ambiguous-changes.ts';
 /** The number of target rows that show whether a new column was backfilled. The table is not read in full. */
 const SAMPLED_ROWS = 1000;
 
-/** Tracks the source's updates of a column. */
+/** Tracks the source's updates of a column that it has added. */
 interface SourceColumn {
   readonly at: number;
-  readonly isNew: boolean;
-  /** For a new column, the value of the rows that were not filled. */
+  /** The value of the rows that were not filled. */
   initial?: Cells[number];
   filledCount: number;
   first?: Cells[number];
@@ -38,24 +37,17 @@ export class Backfills {
   readonly #sides: MergedSides;
   readonly #pair: TablePair;
   readonly #target: Table;
-  readonly #migrationXids: readonly string[];
   readonly #ofSource: SourceColumn[] = [];
   /** For each column that the target added, by position, what its sample shows. Undefined until it is sampled. */
   readonly #ofTarget = new Map<number, 'unfilled' | 'constant' | 'computed' | undefined>();
+  /** The default of each of those columns that has it in all rows. The source's new rows get it too. */
+  readonly #defaults = new Map<number, Cells[number]>();
   readonly #missed = new Map<number, MergeSide>();
 
-  /** `migrationXids` are the transactions of the recorded migrations that only the source has run. */
-  constructor(
-    sides: MergedSides,
-    pair: TablePair,
-    target: Table,
-    { onlyIn, inTarget }: ComparedColumns,
-    migrationXids: readonly string[],
-  ) {
+  constructor(sides: MergedSides, pair: TablePair, target: Table, { onlyIn, inTarget }: ComparedColumns) {
     this.#sides = sides;
     this.#pair = pair;
     this.#target = target;
-    this.#migrationXids = migrationXids;
     const { beforeTable, afterTable, table } = pair;
     for (const [at, side] of beforeTable === undefined ? [] : onlyIn.entries()) {
       if (inTarget[at] === undefined) continue;
@@ -63,9 +55,8 @@ export class Backfills {
       const column = afterTable.columns.find(({ name }) => name === table.columns[at]);
       if (column === undefined || column.isBack === true) continue;
       // A default that computes a value for each row also does so for the target's rows.
-      const isNew = side === 'theirs' && oldCellOf(beforeTable, afterTable, column) !== undefined;
-      const mayBeMigrated = side === undefined && migrationXids.length > 0 && hasOldFile(beforeTable, afterTable);
-      if (isNew || mayBeMigrated) this.#ofSource.push({ at, isNew, filledCount: 0 });
+      if (side === 'theirs' && oldCellOf(beforeTable, afterTable, column) !== undefined)
+        this.#ofSource.push({ at, filledCount: 0 });
     }
   }
 
@@ -84,9 +75,17 @@ export class Backfills {
     for (const [at, known] of writes.length === 0 ? [] : this.#ofTarget) {
       const fill = known ?? (await this.#sample(at, writes[0]!.after[at]!));
       this.#ofTarget.set(at, fill);
-      if (fill === 'computed' || (fill === 'constant' && writes.some(({ kind }) => kind === 'insert')))
-        this.#missed.set(at, 'ours');
+      const lacksValue = !this.#defaults.has(at) && writes.some(({ kind }) => kind === 'insert');
+      if (fill === 'computed' || (fill === 'constant' && lacksValue)) this.#missed.set(at, 'ours');
     }
+  }
+
+  /** Call it after `see()`. */
+  withDefaults<T extends RowChange>(changes: readonly T[]): readonly T[] {
+    if (this.#defaults.size === 0) return changes;
+    const filled = (row: Cells): Cells =>
+      row.map((cell, at) => (this.#defaults.has(at) ? this.#defaults.get(at)! : cell));
+    return changes.map((change) => (change.kind === 'insert' ? { ...change, after: filled(change.after) } : change));
   }
 
   /** `ours` is the target's current row. */
@@ -102,34 +101,26 @@ export class Backfills {
   async report(inserted: () => Iterable<Cells>, counts: MergedTable, conflicts: Conflicts): Promise<void> {
     for (const column of this.#ofSource)
       if (await this.#hasMissed(column, inserted, counts)) this.#missed.set(column.at, 'theirs');
-    for (const [at, side] of this.#missed) {
-      const [filling, other] = side === 'theirs' ? ['source', 'target'] : ['target', 'source'];
-      conflicts.doubt({
-        ...{ schema: this.#target.schema, table: this.#target.name, column: this.#pair.table.columns[at]! },
-        problem: `the ${filling} branch filled this column without the rows that the ${other} branch has since written`,
-        advice: `run the migration on the ${other} branch too, or resolve with theirs and fill those rows afterwards`,
-      });
-    }
+    for (const [at, side] of this.#missed)
+      conflicts.doubt(missedBackfill(side, this.#target, this.#pair.table.columns[at]));
   }
 
   async #hasMissed(column: SourceColumn, inserted: () => Iterable<Cells>, counts: MergedTable): Promise<boolean> {
-    const { base, theirs, ours } = this.#sides;
-    const { beforeTable, afterTable, table } = this.#pair;
-    const { at, isNew, initial } = column;
+    const { base, ours } = this.#sides;
+    const { beforeTable, table } = this.#pair;
+    const { at, initial } = column;
     if (initial === undefined) return false;
     let ownCount = 0;
-    for (const row of isNew ? inserted() : []) if (row[at] === initial) ownCount++;
+    for (const row of inserted()) if (row[at] === initial) ownCount++;
     // Without a key, an update appears as a delete and an insert.
-    const replacedCount = isNew && table.key.length === 0 ? Math.min(counts.deleted, counts.inserted - ownCount) : 0;
+    const replacedCount = table.key.length === 0 ? Math.min(counts.deleted, counts.inserted - ownCount) : 0;
     const filledCount = column.filledCount + replacedCount;
     if (filledCount === 0) return false;
     const deletedCount = counts.deleted - replacedCount;
     const keptCount = (await countOf(base, beforeTable!, 'true', 2 * filledCount + deletedCount)) - deletedCount;
     if (keptCount >= 2 * filledCount) return false;
-    const isMigrated = `xmin = ANY (${arrayLiteral(this.#migrationXids)}::xid[])`;
-    if (!isNew && 2 * (await countOf(theirs, afterTable, isMigrated, keptCount)) <= keptCount) return false;
-    if (column.isOutdated && column.isComputed) return true;
-    if (!isNew) return this.#hasNewRows(counts.inserted);
+    // A constant that only some rows got, such as a flag, depends on their other cells too.
+    if (column.isOutdated && (column.isComputed || filledCount < keptCount)) return true;
     const isInitial = `${this.#lineOf(at)} = ANY (${arrayLiteral([JSON.stringify([initial])])})`;
     const unfilledCount = ownCount + keptCount - filledCount;
     const count = await countOf(ours, this.#target, isInitial, unfilledCount + 1);
@@ -154,10 +145,15 @@ export class Backfills {
 
   async #sample(at: number, initial: string | null): Promise<'unfilled' | 'constant' | 'computed'> {
     if ((await countOf(this.#sides.base, this.#pair.beforeTable!, 'true', 1)) === 0) return 'unfilled';
-    const text = `SELECT count(DISTINCT line) FILTER (WHERE line <> $1)
+    const { columns, key } = this.#pair.table;
+    const column = this.#target.columns.find(({ name }) => name === columns[at])!;
+    const constant = (key.length > 0 && constantDefaultOf(column)) || 'NULL';
+    const text = `SELECT count(DISTINCT line) FILTER (WHERE line <> $1),
+        every(line = ${lineOf([constant])}), ${constant}
       FROM (SELECT ${this.#lineOf(at)} AS line FROM ${ownRows(this.#target)} LIMIT ${SAMPLED_ROWS}) AS sample
       HAVING 2 * count(*) FILTER (WHERE line <> $1) > count(*)`;
     const [found] = await readCells(this.#sides.ours, text, [JSON.stringify([initial])]);
+    if (found?.[1] === 't' && constant !== 'NULL') this.#defaults.set(at, found[2]!);
     return found === undefined ? 'unfilled' : found[0] === '1' ? 'constant' : 'computed';
   }
 
@@ -166,8 +162,22 @@ export class Backfills {
   }
 }
 
+/** `side` has filled the column or, without `column`, unknown columns of the table. */
+export function missedBackfill(side: MergeSide, table: Pick<Table, 'schema' | 'name'>, column?: string): Doubt {
+  const [filling, other] = side === 'theirs' ? ['source', 'target'] : ['target', 'source'];
+  const fill =
+    column === undefined
+      ? `a migration of the ${filling} branch updated this table`
+      : `the ${filling} branch filled this column`;
+  return {
+    ...{ schema: table.schema, table: table.name, ...(column !== undefined && { column }) },
+    problem: `${fill} without the rows that the ${other} branch has since written`,
+    advice: `run the migration on the ${other} branch too, or resolve with theirs and fill those rows afterwards`,
+  };
+}
+
 /** Counts the rows that satisfy `condition`, up to `limit`. */
-async function countOf(client: Client, table: Table, condition: string, limit: number): Promise<number> {
+export async function countOf(client: Client, table: Table, condition: string, limit: number): Promise<number> {
   const text = `SELECT count(*) FROM (SELECT FROM ${ownRows(table)} WHERE ${condition} LIMIT ${limit}) AS found`;
   return Number((await readCells(client, text))[0]![0]);
 }
