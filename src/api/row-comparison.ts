@@ -110,6 +110,8 @@ export interface RowComparison {
   readonly withNewColumns?: boolean;
   /** If true, long values are abbreviated (merge/long-values.ts). Otherwise a row above the size limit is an error. */
   readonly abbreviates?: boolean;
+  /** If true, a row above the size limit is rejected only if the change writes one of its long values. */
+  readonly isForPatch?: boolean;
 }
 
 /**

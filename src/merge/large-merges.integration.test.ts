@@ -62,12 +62,12 @@ async function openCounted(name: string): Promise<Client> {
   return client;
 }
 
-async function merge(options: Partial<RowMerge> = {}): Promise<MergeOutcome> {
+async function merge(options: Partial<RowMerge> = {}, isPreview = false): Promise<MergeOutcome> {
   responseBytesMax = 0;
   const side = (name: string) => ({ databases: ['all'], open: () => openCounted(name) });
   const terms = { database: 'all', comparison: { changed: 'unknown', isBase: true }, isTargetOfBase: true };
   const merged = { ...terms, settled: new Map(), rules: new Map(), base: side('base'), theirs: side('theirs') };
-  const end = { isPreview: false, willCommit: () => {} };
+  const end = { isPreview, willCommit: () => {} };
   return (await mergeDatabases(side('ours'), [{ ...merged, ...options }], end))[0]!;
 }
 
@@ -208,6 +208,42 @@ test('conflicts show long values abbreviated, and a resolution applies the whole
   await assertSame('t');
 });
 
+test('a row above the size limit is deleted by its key, unless the target has changed it', async () => {
+  const huge = `repeat('x', ${ROW_BYTES + 1})`;
+  await prepare({
+    base: `CREATE TABLE t (id int PRIMARY KEY, body text, raw bytea, list text[]); CREATE TABLE child (id int REFERENCES t);
+      INSERT INTO t SELECT n, ${huge}, ${huge}::bytea, ARRAY[${huge}] FROM generate_series(1, 3) AS n`,
+    theirs: 'DELETE FROM t WHERE id < 3',
+    ours: "UPDATE t SET raw = raw || 'y' WHERE id = 2",
+  });
+  const { conflicts } = await merge();
+  assert.deepEqual(
+    conflicts.map(({ kind, key }) => [kind, key]),
+    [['delete_update', { id: '2' }]],
+  );
+  assert.doesNotMatch(conflicts[0]!.ours!, /u0000/);
+  let script = '';
+  const writeScript = async (text: string) => void (script += text);
+  await merge({ pick: [{ table: 't', where: 'id = 1' }], writeScript }, true);
+  script = script.replace(/^\\set.*/, '');
+  await assert.rejects(run('ours', `UPDATE t SET list = list || '{y}'; ${script}`), /no longer as expected/);
+  await run('ours', script);
+  assert.deepEqual(await run('ours', 'SELECT id FROM t ORDER BY 1'), [[2], [3]]);
+  assert.deepEqual((await merge({ prefer: 'theirs' })).conflicts, []);
+  assert(responseBytesMax < ROW_BYTES, String(responseBytesMax));
+  await assertSame('t');
+});
+
+test('a number that is short when stored counts with the size of its text', async () => {
+  await prepare({
+    base: 'CREATE TABLE t (id numeric PRIMARY KEY, n numeric, list numeric[], document jsonb)',
+    theirs: `INSERT INTO t VALUES (1, 1e131000, '{1e131000,1e131000}', '1e131000'), (2, NULL, NULL, NULL), (10, 1, '{}', '1')`,
+    ours: 'SELECT',
+  });
+  await assert.rejects(merge(), /row of public.t with \(id\) = \(1\) exceeds the limit/);
+  assert.equal((await merge({ pick: [{ table: 't', where: 'id > 1' }] })).tables[0]!.inserted, 2);
+});
+
 test('a row above the size limit is rejected by its table and key, but only if it must be read whole', async () => {
   const huge = `repeat('x', ${ROW_BYTES + 1})`;
   await prepare({
@@ -219,7 +255,11 @@ test('a row above the size limit is rejected by its table and key, but only if i
     ours: `UPDATE t SET body = ${huge} WHERE id = 2`,
   });
   const pick = (id: number) => merge({ pick: [{ table: 't', where: `id = ${id}` }] });
-  for (const id of [2, 3, 4, 5]) {
+  assert.deepEqual(
+    (await pick(2)).conflicts.map(({ kind }) => kind),
+    ['delete_update'],
+  );
+  for (const id of [3, 4, 5]) {
     await assert.rejects(
       pick(id),
       new RegExp(`row of public.t with \\(id\\) = \\(${id}\\) exceeds the limit of 391 kB`),

@@ -33,7 +33,10 @@ export interface ComparedPoints {
 }
 
 /** Long values are abbreviated, unless `abbreviates` is false. */
-export type RowsAsked = Pick<RowComparison, 'databases' | 'table' | 'childrenFirst' | 'withNewColumns' | 'abbreviates'>;
+export type RowsAsked = Pick<
+  RowComparison,
+  'databases' | 'table' | 'childrenFirst' | 'withNewColumns' | 'abbreviates' | 'isForPatch'
+>;
 
 export interface ComparedBranches {
   readonly baseLsn: Lsn;

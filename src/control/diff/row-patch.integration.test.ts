@@ -1,9 +1,11 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
-import { compareDatabases } from '../../merge/diff/compare-databases.ts';
 import type { ComparedBranches } from './branch-rows.ts';
-import { writePatch } from './row-patch.ts';
+
+process.env.STRATA_TEST_ROW_BYTES = '100000';
+const { compareDatabases } = await import('../../merge/diff/compare-databases.ts');
+const { writePatch } = await import('./row-patch.ts');
 
 let postgres: VanillaPostgres;
 before(async () => {
@@ -127,4 +129,26 @@ test("a diff's SQL patch fails if a foreign key would change a row that it does 
   await run('shop', `UPDATE orders SET id = 2 WHERE id = 2; ${patch}`);
   const rows = 'SELECT id FROM customer UNION ALL SELECT id FROM orders UNION ALL SELECT id FROM team';
   assert.deepEqual(await run('shop', rows), [[2], [2]]);
+});
+
+test("a diff's SQL patch changes a row above the size limit, if it writes none of its long values", async () => {
+  await run('template1', 'CREATE DATABASE wide');
+  await run(
+    'wide',
+    `CREATE TABLE t (id int PRIMARY KEY, n int, raw bytea, body text, list text[]);
+     INSERT INTO t SELECT n, n, x::bytea, x, ARRAY[x] FROM generate_series(1, 3) AS n, repeat('x', 60000) AS x`,
+  );
+  await run('template1', 'CREATE DATABASE narrow TEMPLATE wide');
+  await run(
+    'narrow',
+    'DELETE FROM t WHERE id = 1; UPDATE t SET n = 0; UPDATE t SET raw = NULL, body = NULL WHERE id = 3',
+  );
+  const patch = await patchOf('wide', 'narrow');
+  for (const change of ["raw = raw || 'y'", "body = body || 'y'", 'list = NULL'])
+    await assert.rejects(run('wide', `UPDATE t SET ${change} WHERE id = 1; ${patch}`), /no longer as expected/);
+  await run('wide', patch);
+  const rows = 'SELECT md5(t::text) FROM t ORDER BY id';
+  assert.deepEqual(await run('wide', rows), await run('narrow', rows));
+  await run('narrow', "UPDATE t SET body = body || 'y'");
+  await assert.rejects(patchOf('wide', 'narrow'), /\(id\) = \(2\) exceeds the limit/);
 });

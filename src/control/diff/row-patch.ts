@@ -17,7 +17,7 @@ import {
   type RowChange,
 } from '../../api/row-comparison.ts';
 import { lineOf } from '../../merge/core/row-statements.ts';
-import { charactersOf } from '../../merge/core/wide-rows.ts';
+import { charactersOf, comparable } from '../../merge/core/wide-rows.ts';
 import {
   cascadesRejected,
   constraintsChecked,
@@ -81,7 +81,10 @@ export async function writePatch(
   const pass = async (name: Pass, output = write): Promise<PatchWriter> => {
     const writer = new PatchWriter(output, name, isRouted);
     const childrenFirst = name !== 'new and changed';
-    await compared.read({ databases: [asked.database], table: asked.table, childrenFirst, abbreviates: false }, writer);
+    await compared.read(
+      { databases: [asked.database], table: asked.table, childrenFirst, abbreviates: false, isForPatch: true },
+      writer,
+    );
     await writer.flush();
     return writer;
   };
@@ -213,7 +216,11 @@ class PatchWriter implements ComparisonReader {
     const table = this.#table;
     if (table === undefined) return;
     this.#characters = 0;
-    for (const alike of Map.groupBy(this.#checked.splice(0), (row) => checkedAt(table, row).join()).values())
+    for (const alike of Map.groupBy(this.#checked.splice(0), (row) =>
+      checkedCells(table, row)
+        .map(([sql]) => sql)
+        .join(),
+    ).values())
       await this.#write(checkOf(table, alike, this.#isRouted));
     const rows = this.#rows.splice(0).join(',\n  ');
     if (rows !== '') {
@@ -257,21 +264,25 @@ function keyOf(table: ComparedTable, row: Cells): Cells {
   return table.key.map((name) => row[table.columns.indexOf(name)]!);
 }
 
-/** Returns the positions of the key and of the cells that a change overwrites. A type change can alter their text. */
-function checkedAt({ columns, key, retyped = [] }: ComparedTable, row: OldRow): number[] {
+/** Returns the key and the cells that a change overwrites, except those whose text a type change can alter. */
+function checkedCells({ columns, key, retyped = [] }: ComparedTable, row: OldRow) {
   const isWritten = (at: number): boolean => row.kind === 'delete' || row.before[at] !== row.after[at];
-  return columns.flatMap((name, at) => (!retyped.includes(name) && (key.includes(name) || isWritten(at)) ? at : []));
+  return columns.flatMap((name, at) =>
+    !retyped.includes(name) && (key.includes(name) || isWritten(at))
+      ? [comparable(quoteName(name), row.before[at]!)]
+      : [],
+  );
 }
 
 /**
- * Returns a statement that fails if one of the rows has changed. They must all have the same `checkedAt()`. The router
- * runs no DO block, so `isRouted` gives a query that fails by a cast.
+ * Returns a statement that fails if one of the rows has changed. They must all have the same checked columns. The
+ * router runs no DO block, so `isRouted` gives a query that fails by a cast.
  */
 function checkOf(table: ComparedTable, rows: readonly OldRow[], isRouted: boolean): string {
-  const places = checkedAt(table, rows[0]!);
-  if (places.length === 0) return '';
-  const line = lineOf(places.map((at) => quoteName(table.columns[at]!)));
-  const lines = [...new Set(rows.map(({ before }) => JSON.stringify(places.map((at) => before[at]))))];
+  const checked = checkedCells(table, rows[0]!).map(([sql]) => sql);
+  if (checked.length === 0) return '';
+  const line = lineOf(checked);
+  const lines = [...new Set(rows.map((row) => JSON.stringify(checkedCells(table, row).map(([, text]) => text))))];
   const isSame = `${line} = ANY (${arrayLiteral(lines)})`;
   const keys = rows.map(({ before }) => `(${keyOf(table, before).map(literal).join(', ')})`);
   const hasKey = table.key.length === 0 ? 'true' : `(${names(table.key)}) IN (${keys.join(', ')})`;

@@ -1,9 +1,10 @@
 /**
  * Reads rows of any width in bounded memory. Postgres measures each row before it sends it. That is cheap, because the
- * size of `text` and `bytea` is stored, and other values are printed only if they are large or compressed.
+ * size of `text` and `bytea` is stored, and most other values are printed only if they are large or compressed.
  *
  * A row above `ROW_BYTES_MAX` is never sent. It arrives with its long values abbreviated, each followed by a NUL
- * character, which no Postgres text contains. Such a row can be compared and shown. Call `requireWhole` before writing.
+ * character, which no Postgres text contains. Such a row can be compared, shown, and deleted by its key. Call
+ * `requireWhole` before writing it.
  */
 import type { Client } from 'pg';
 import { abbreviated, markOf, ROW_BYTES_MAX, rowTooLarge, SHOWN_LENGTH_MAX } from '../../api/merge/long-values.ts';
@@ -16,6 +17,7 @@ import { type Column, readCells } from './tables.ts';
 export interface SizedColumn {
   readonly name: string;
   readonly bareType?: string | undefined;
+  readonly type?: string | undefined;
 }
 
 /** The size of the rows that one statement reads or writes, unless it has a single row. */
@@ -30,11 +32,13 @@ const KEPT_LENGTH = 10_000;
 const KEY_LENGTH_MAX = 100;
 const NOT_READ = '\0';
 const IS_SHORT =
-  /^(?:smallint|integer|bigint|numeric|real|double precision|boolean|uuid|date|interval|time\w* with\w* time zone)$/;
+  /^(?:smallint|integer|bigint|real|double precision|boolean|uuid|date|interval|time\w* with\w* time zone)$/;
+/** The types that can have a `numeric` inside, which takes a few bytes to store 131,072 digits. */
+const MAY_EXPAND = /^(?:numeric|num(?:multi)?range|jsonb|jsonpath)\b|\.|^$/;
 const IS_TEXT = /^(?:text|character varying|varchar)$/;
 
-export function sized(columns: readonly Pick<Column, 'name' | 'bareType'>[]): SizedColumn[] {
-  return columns.map(({ name, bareType }) => ({ name: quoteName(name), bareType }));
+export function sized(columns: readonly Pick<Column, 'name' | 'bareType' | 'type'>[]): SizedColumn[] {
+  return columns.map(({ name, bareType, type }) => ({ name: quoteName(name), bareType, type }));
 }
 
 /** Returns SQL for the approximate size of a row as text. Undefined if all its types are short. */
@@ -117,13 +121,19 @@ export function halvesOf<T>(items: readonly T[]): T[][] {
   return [items.slice(0, items.length >> 1), items.slice(items.length >> 1)];
 }
 
-/** Throws if the row is above the limit. A table without a key is named with the row's first values. */
+/**
+ * Throws if the row is above the limit. With `needed`, it throws only if the key or one of those columns was not read.
+ * A table without a key needs all columns, and is named with the row's first values.
+ */
 export function requireWhole(
   { schema, name, columns, key }: Pick<ComparedTable, 'schema' | 'name' | 'columns' | 'key'>,
   row: Cells | undefined,
   hint: string,
+  needed?: readonly string[],
 ): void {
   if (row?.some(isNotRead) !== true) return;
+  const isNeeded = (column: string) => key.includes(column) || needed!.includes(column);
+  if (needed && key.length > 0 && !row.some((cell, at) => isNotRead(cell) && isNeeded(columns[at]!))) return;
   const names = key.length > 0 ? key : columns.slice(0, 3);
   const values = names.map((each) => abbreviated(shownCell(row[columns.indexOf(each)]!), KEY_LENGTH_MAX) ?? 'NULL');
   throw rowTooLarge(`${schema}.${name}`, `(${names.join(', ')}) = (${values.join(', ')})`, hint);
@@ -132,6 +142,23 @@ export function requireWhole(
 export function requireWholeChange(table: ComparedTable, change: RowChange, hint: string): void {
   if (change.kind !== 'insert') requireWhole(table, change.before, hint);
   if (change.kind !== 'delete') requireWhole(table, change.after, hint);
+}
+
+/** Like `requireWholeChange`, for a change whose old values are only passed to `comparable`. */
+export function requireWrittenCells(table: ComparedTable, change: RowChange, hint: string): void {
+  if (change.kind === 'insert') return requireWhole(table, change.after, hint);
+  requireWhole(table, change.before, hint, []);
+  if (change.kind === 'delete') return;
+  const written = table.columns.filter((_, at) => change.before[at] !== change.after[at]);
+  requireWhole(table, change.after, hint, written);
+}
+
+/** Returns SQL over the column `name`, and its text while the column has `cell`. That is a hash if it was not read. */
+export function comparable(name: string, cell: string | null): readonly [sql: string, text: string | null] {
+  if (!isNotRead(cell)) return [name, cell];
+  // A value that begins like this has the type bytea or a text type, which are hashed without printing.
+  const bareType = /^\\x[\da-f]{100}/.test(cell!) ? 'bytea' : undefined;
+  return [hashOf({ name, bareType }), /(\w+)\)$/.exec(shownCell(cell)!.slice(-KEY_LENGTH_MAX))![1]!];
 }
 
 export function abbreviatedChange<T extends RowChange>(change: T, length = SHOWN_LENGTH_MAX): T {
@@ -177,18 +204,19 @@ function isNotRead(cell: string | null): boolean {
   return cell !== null && cell.length > 1 && cell.endsWith(NOT_READ);
 }
 
-function shownCell(cell: string | null): string | null {
+export function shownCell(cell: string | null): string | null {
   return isNotRead(cell) ? cell!.slice(0, -1) : cell;
 }
 
-function mayBeLong({ bareType = '' }: SizedColumn): boolean {
-  return !IS_SHORT.test(bareType);
+function mayBeLong({ bareType = '', type = '' }: SizedColumn): boolean {
+  return !IS_SHORT.test(bareType) && !/^numeric\(\d\d?,\d\d?\)$/.test(type);
 }
 
 function valueSize(column: SizedColumn): string {
   const { name, bareType = '' } = column;
   if (IS_TEXT.test(bareType)) return `pg_catalog.octet_length(${name})`;
   if (bareType === 'bytea') return `2::int8 * pg_catalog.octet_length(${name})`;
+  if (MAY_EXPAND.test(bareType)) return `pg_catalog.octet_length(${printed(column)})`;
   const stored = `pg_catalog.pg_column_size(${name})`;
   return `CASE WHEN ${stored} > ${INLINE_BYTES_MAX} OR pg_catalog.pg_column_compression(${name}) IS NOT NULL
     THEN pg_catalog.octet_length(${printed(column)}) ELSE ${stored} END`;

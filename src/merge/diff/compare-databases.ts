@@ -16,7 +16,7 @@ import { readShardKeys, ShardPairs } from './shard-pairs.ts';
 import { pairTables } from './table-pairs.ts';
 import { readLeftOut, readNamed, readTables, type Table } from '../core/tables.ts';
 import type { UserPrivileges } from '../core/user-privileges.ts';
-import { abbreviatedChange, requireWholeChange } from '../core/wide-rows.ts';
+import { abbreviatedChange, requireWholeChange, requireWrittenCells } from '../core/wide-rows.ts';
 
 export interface ComparedCluster {
   /** The names of the databases that accept connections. */
@@ -152,7 +152,8 @@ async function compareDatabase(
       await reader.table(parts.find(({ pair }) => pair.table.readWhole !== undefined)?.pair.table ?? pair.table);
       for await (const changes of compareDividedRows(parts)) {
         for (const change of changes) {
-          if (comparison.abbreviates !== true) requireWholeChange(pair.table, change, TOO_LARGE);
+          if (comparison.isForPatch === true) requireWrittenCells(pair.table, change, TOO_LARGE);
+          else if (comparison.abbreviates !== true) requireWholeChange(pair.table, change, TOO_LARGE);
           await reader.change(comparison.abbreviates === true ? abbreviatedChange(change) : change);
         }
       }

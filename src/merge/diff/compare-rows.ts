@@ -7,13 +7,12 @@
  */
 import type { Client } from 'pg';
 import type { Cells, RowChange } from '../../api/row-comparison.ts';
-import { quoteName } from '../../postgres/sql-text.ts';
 import { withoutSeqScan } from '../core/by-ctid.ts';
 import { prefetch } from './prefetch.ts';
 import { type Scans, scansOf } from './scans.ts';
 import type { Side, TablePair } from './table-pairs.ts';
 import { readCells, type Table } from '../core/tables.ts';
-import { hashable, pacedRows, type SizedColumn, withoutPadding } from '../core/wide-rows.ts';
+import { hashable, pacedRows, sized, type SizedColumn, withoutPadding } from '../core/wide-rows.ts';
 
 /** The bits of a row key's hash that select the row's checksum group in a table comparison. */
 const PARTS_MASK = 2 ** 16 - 1;
@@ -142,9 +141,10 @@ function* compareWhole(before: readonly Cells[], after: readonly Cells[]): Gener
 
 /** Returns the columns that a side reads. Without a table there are no rows, so no column is long. */
 export function columnsOf({ columns, read }: Side, table: Table | undefined): SizedColumn[] {
-  const types = new Map(table?.columns.map(({ name, bareType }) => [quoteName(name), bareType]));
-  const typeOf = (name: string) => (table === undefined ? 'integer' : read?.has(name) ? undefined : types.get(name));
-  return columns.map((name) => ({ name, bareType: typeOf(name) }));
+  const known = new Map(sized(table?.columns ?? []).map((column) => [column.name, column]));
+  return columns.map((name) =>
+    table === undefined ? { name, bareType: 'integer' } : read?.has(name) ? { name } : (known.get(name) ?? { name }),
+  );
 }
 
 /**

@@ -13,6 +13,7 @@ import { hasKey } from '../core/by-keys.ts';
 import { type KeyedTable, lineOf, type PlacedCells, printsAs, sqlOf } from '../core/row-statements.ts';
 import { inBatches, Spool, type SpoolStore } from '../core/spool.ts';
 import { type Column, readCells } from '../core/tables.ts';
+import { comparable } from '../core/wide-rows.ts';
 import { COMPARING } from '../diff/compare-databases.ts';
 import { block, constraintsChecked, counted, orphansNoted } from './patch-guards.ts';
 
@@ -69,7 +70,9 @@ export class RepairScript {
   async add(keyed: KeyedTable, rows: readonly RepairedRow[]): Promise<void> {
     const { table, key } = keyed;
     const shapeOf = ({ before, after }: RepairedRow) => [before, after].map((cells) => cells && [...cells.keys()]);
-    for (const alike of Map.groupBy(rows, (row) => JSON.stringify(shapeOf(row))).values()) {
+    for (const alike of Map.groupBy(rows, (row) =>
+      JSON.stringify([shapeOf(row), checkedCells(keyed, row).map(([sql]) => sql)]),
+    ).values()) {
       const [was, is] = shapeOf(alike[0]!).map((places) => places?.map((place) => table.columns[place]!));
       const changed = was === undefined || is === undefined ? table.columns : is;
       this.#changed.set(keyed, new Set([...(this.#changed.get(keyed) ?? []), ...changed]));
@@ -144,6 +147,13 @@ export class RepairScript {
   }
 }
 
+function checkedCells({ table }: KeyedTable, { before }: RepairedRow) {
+  return Array.from(before ?? [], ([place, cell]) => {
+    const name = `target.${quoteName(table.columns[place]!.name)}`;
+    return typeof cell === 'string' ? comparable(name, cell) : ([name, cell] as const);
+  });
+}
+
 function insertion({ table }: KeyedTable, columns: readonly Column[], rows: readonly RepairedRow[]): string {
   const names = columns.map(({ name }) => quoteName(name)).join(', ');
   const values = valuesOf(rows.map(({ after }) => Array.from(after!.values(), sqlOf)));
@@ -161,14 +171,18 @@ function changeByKey(
     columns.map((_, at) => `${prefix}_${at + 1}`),
   ) as [string[], string[], string[]];
   const values = valuesOf(
-    rows.map((row) => [...row.key, ...row.before!.values(), ...(row.after?.values() ?? [])].map(sqlOf)),
+    rows.map((row) =>
+      [...row.key, ...checkedCells({ table, key }, row).map(([, text]) => text), ...(row.after?.values() ?? [])].map(
+        sqlOf,
+      ),
+    ),
   );
   const isRow = hasKey(
     key,
     'target.',
     keys.map((name) => `given.${name}`),
   );
-  const isSame = was.map(({ name }, at) => printsAs(`target.${quoteName(name)}`, `given.${olds[at]}`));
+  const isSame = checkedCells({ table, key }, rows[0]!).map(([sql], at) => printsAs(sql, `given.${olds[at]}`));
   const given = `(${values}
   ) AS given (${[...keys, ...olds, ...news].join(', ')})
   WHERE ${[isRow, ...isSame].join('\n    AND ')}`;

@@ -62,7 +62,7 @@ import { inBatches, type SpoolStore } from '../core/spool.ts';
 import type { RepairScript } from '../repair/repair-script.ts';
 import { type Column, readTables, type Table, withKey } from '../core/tables.ts';
 import type { MergeRole } from '../core/user-privileges.ts';
-import { BATCH_BYTES, charactersOf, requireWholeChange } from '../core/wide-rows.ts';
+import { BATCH_BYTES, charactersOf, requireWhole, requireWholeChange } from '../core/wide-rows.ts';
 
 const READ_AHEAD_CHARACTERS = 32 * 1024 * 1024;
 const READ_AHEAD_ROWS = tunable('MERGE_READ_AHEAD_COUNT', 200_000);
@@ -446,7 +446,10 @@ export class ChangeMerge {
       if (target === undefined && (await this.#areGone(pair, wanted))) continue;
       if (target === undefined || (hasKey && withKey(target, table.key) === undefined))
         return this.#refuseTable(pair, target);
-      for (const change of wanted) requireWholeChange(table, change, TOO_LARGE);
+      for (const change of wanted) {
+        if (change.kind === 'delete') requireWhole(table, change.before, TOO_LARGE, []);
+        else requireWholeChange(table, change, TOO_LARGE);
+      }
       if (merging === undefined) rejectRepeatedRules(merge, target);
       if (come !== undefined) await role?.actAsOwnerOf(target);
       merging ??= new TableMerge(sides, pair, target, conflicts, {

@@ -65,7 +65,7 @@ import { BATCH_BYTES, halvesOf, readIfNarrow, requireWhole, sized } from '../cor
 import type { RepairedRow, RepairScript } from '../repair/repair-script.ts';
 
 /** The hint for a row above the size limit. */
-export const TOO_LARGE = 'nothing was changed; shorten the row, or select the other rows and copy this one with psql';
+export const TOO_LARGE = 'nothing was changed; select the other rows, and change this one with psql';
 
 const BATCH_ROWS = 500;
 /**
@@ -725,9 +725,13 @@ export class TableMerge {
     const found = await readIfNarrow(this.#client, sized(this.#target.columns), from, keys.length);
     if (found === undefined) return undefined;
     const table = { ...this.#target, key: this.written.key, columns: this.#target.columns.map(({ name }) => name) };
-    for (const row of found) requireWhole(table, row, TOO_LARGE);
     const places = this.#keyAt.map((at) => this.#places[at]!);
-    return new Map(found.map((row) => [JSON.stringify(places.map((place) => row[place])), row]));
+    const present = new Map(found.map((row) => [JSON.stringify(places.map((place) => row[place])), row]));
+    const deleted = new Set(keys.flatMap((key, at) => (changes[at]!.kind === 'delete' ? JSON.stringify(key) : [])));
+    // Of a deleted row, the checks of foreign keys need the values that can be referenced.
+    for (const [key, row] of present)
+      requireWhole(table, row, TOO_LARGE, deleted.has(key) ? this.#target.constrained : undefined);
+    return present;
   }
 
   /**

@@ -11,7 +11,7 @@ import { type KeyedTable, type PlacedCells, sqlOf } from '../core/row-statements
 import { findCollidingRows, type RefusedRow } from './unique-collisions.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
 import type { Column } from '../core/tables.ts';
-import { BATCH_BYTES, charactersOf } from '../core/wide-rows.ts';
+import { BATCH_BYTES, charactersOf, shownCell } from '../core/wide-rows.ts';
 
 /**
  * The maximum number of conflicts of each kind for which the merge runs extra queries to explain the cause, such as
@@ -74,7 +74,7 @@ export class TableConflicts {
     const shown = (cells: Cells | undefined, lacking: readonly string[] = []): string | null | undefined => {
       if (cells === undefined) return undefined;
       if (column !== undefined) return cells[column]!;
-      const named = table.columns.map((name, at) => [name, cells[at]] as const);
+      const named = table.columns.map((name, at) => [name, shownCell(cells[at] ?? null)] as const);
       return JSON.stringify(Object.fromEntries(named.filter(([name]) => !lacking.includes(name))));
     };
     const cells = { base: shown(before), ours: shown(ours), theirs: shown(after, ownColumns) };
