@@ -107,7 +107,8 @@ test('schema changes are named as they were at their commit', async () => {
 test('a change of any kind of schema object is listed', async () => {
   const { run, history } = await branch('objects');
   await run(`CREATE EXTENSION postgres_fdw; CREATE TYPE mood AS ENUM (); CREATE SEQUENCE n;
-    CREATE FUNCTION one(mood) RETURNS int RETURN 1; CREATE INDEX by_price ON orders (price)`);
+    CREATE FUNCTION one(mood) RETURNS int RETURN 1; CREATE INDEX by_price ON orders (price);
+    CREATE TABLE docs (body text); CREATE INDEX lowered ON docs (lower(body)); CREATE TYPE span AS RANGE (subtype = int)`);
   const since = await run('SELECT now()');
   const steps = {
     'CREATE STATISTICS s ON id, price FROM orders': 'create statistics public.orders.s',
@@ -128,6 +129,14 @@ test('a change of any kind of schema object is listed', async () => {
     "ALTER FOREIGN TABLE f OPTIONS (table_name 'g')": 'alter foreign table public.f',
     'ALTER TABLE orders CLUSTER ON by_price': 'alter table public.orders',
     'ALTER INDEX by_price SET (fillfactor = 50)': 'alter index public.by_price',
+    'ALTER TABLE docs SET (toast.autovacuum_enabled = false)': 'alter table public.docs',
+    'ALTER INDEX lowered ALTER 1 SET STATISTICS 500': 'alter index public.lowered',
+    'REVOKE USAGE ON TYPE docs FROM PUBLIC': 'alter table public.docs',
+    'CREATE TYPE pair AS (x int)': 'create type public.pair',
+    'REVOKE USAGE ON TYPE pair FROM PUBLIC': 'alter type public.pair',
+    "COMMENT ON TYPE pair IS 'a'": 'create comment public.pair',
+    'DROP TYPE pair': 'drop type public.pair',
+    'ALTER TYPE span_multirange RENAME TO spans': 'rename type public.spans',
     'ALTER SEQUENCE n OWNED BY orders.id': 'alter sequence public.n',
     "COMMENT ON COLUMN orders.id IS 'a'": 'create comment public.orders',
     "COMMENT ON FUNCTION one IS 'a'": 'create comment public.one',

@@ -27,6 +27,8 @@ export interface CatalogRow {
   readonly owner?: ObjectId;
   /** For an object without a name, the objects that identify it. */
   readonly namedBy?: readonly ObjectId[];
+  /** True if the object is created and dropped as a part of another. */
+  readonly isImplicit?: boolean;
   /** Differs if any column does. */
   readonly checksum: number;
 }
@@ -40,8 +42,9 @@ export const PG_ATTRIBUTE = 1249;
 export const PG_NAMESPACE = 2615;
 export const PG_INHERITS = 2611;
 export const PG_LARGEOBJECT = 2613;
+export const PG_TYPE = 1247;
 
-const [PG_TYPE, PG_PROC, PG_LANGUAGE, PG_EXTENSION] = [1247, 1255, 2612, 3079];
+const [PG_PROC, PG_LANGUAGE, PG_EXTENSION] = [1255, 2612, 3079];
 const [PG_FOREIGN_SERVER, PG_OPFAMILY, PG_TS_CONFIG, PG_PUBLICATION] = [1417, 2753, 3602, 6104];
 const [PG_SHDESCRIPTION, PG_DB_ROLE_SETTING, PG_SUBSCRIPTION] = [2396, 2964, 6100];
 
@@ -77,8 +80,12 @@ const CATALOGS: Readonly<Record<number, Decode>> = {
   // Without the settings of roles
   [PG_DB_ROLE_SETTING]: (data) => (data.readUInt32LE(4) === 0 ? detailOf(PG_DATABASE, data, 0) : undefined),
   [PG_SHDESCRIPTION]: (data) => ({ ...detailOf(data.readUInt32LE(4), data, 0), kind: 'comment' }),
-  // Without row types, multiranges and arrays
-  [PG_TYPE]: (data) => inSchema('cm'.includes(letter(data, 79)) || data.readUInt32LE(92) !== 0 ? '' : 'type', data),
+  // Without arrays. A row type belongs to its relation.
+  [PG_TYPE]: (data) => ({
+    ...inSchema(data.readUInt32LE(92) === 0 ? 'type' : '', data),
+    ...(letter(data, 79) === 'c' && detailOf(PG_CLASS, data, 84)),
+    isImplicit: letter(data, 79) === 'm',
+  }),
   [PG_PROC]: (data) => inSchema('function', data),
   // pg_attrdef, pg_sequence and pg_foreign_table
   2604: (data) => detailOf(PG_CLASS, data, 4),
@@ -94,10 +101,10 @@ const CATALOGS: Readonly<Record<number, Decode>> = {
     nameAt(data, 4).toString() === '_RETURN'
       ? detailOf(PG_CLASS, data, 68)
       : { ...named('rule', data), relation: data.readUInt32LE(68) },
-  // pg_constraint, without NOT NULL constraints. Postgres 18 adds conenforced before conrelid.
+  // pg_constraint. Postgres 18 adds NOT NULL constraints, and conenforced before conrelid.
   2606: (data, version) => {
     const relation = data.readUInt32LE(version >= 18 ? 80 : 76);
-    return { ...inSchema(letter(data, 72) === 'n' ? '' : 'constraint', data), relation };
+    return { ...inSchema('constraint', data), relation, isImplicit: letter(data, 72) === 'n' };
   },
   // pg_trigger, without the triggers of foreign keys
   2620: (data) => ({ kind: data[83] === 0 ? 'trigger' : '', name: nameAt(data, 12), relation: data.readUInt32LE(4) }),

@@ -11,6 +11,7 @@ import {
   PG_INHERITS,
   PG_LARGEOBJECT,
   PG_NAMESPACE,
+  PG_TYPE,
 } from './catalog-rows.ts';
 import { ESCAPED_ENCODINGS } from './encodings.ts';
 
@@ -21,9 +22,13 @@ export interface ObjectSummary extends SchemaChange {
   readonly lostFile?: number | undefined;
   /** See `CatalogRow.database`. */
   readonly database?: number | undefined;
+  /** See `CatalogRow.isImplicit`. */
+  readonly isImplicit?: boolean | undefined;
 }
 
 const HIDDEN_SCHEMA = new RegExp(`^(pg_.*|information_schema|${FOLLOW_SCHEMA})$`);
+/** A TOAST table is named after the OID of its table. */
+const TOAST_TABLE = /^pg_toast_(\d+)$/;
 /** The name that Postgres gives a dropped column. */
 const DROPPED_COLUMN = '........pg.dropped.';
 
@@ -67,8 +72,9 @@ export function schemaChangesOf(catalogs: CatalogHistory, commit: number): Objec
   const isVague = ({ action, kind, relation }: ObjectSummary): boolean =>
     action === 'alter' && kind === catalogs.rowAt(PG_CLASS, relation, commit)?.kind;
   const explained = new Set(all.flatMap((each) => (isVague(each) ? [] : each.relation)));
-  // An index changes along with its table, as when that gets another owner.
-  const isSideEffect = ({ action, kind }: ObjectSummary): boolean => action === 'alter' && kind === 'index';
+  // An index or an implicit object changes along with another object, as when that gets another owner.
+  const isSideEffect = ({ action, kind, isImplicit }: ObjectSummary): boolean =>
+    action === 'alter' && (kind === 'index' || isImplicit === true);
   const own = all.every(isSideEffect) ? all : all.filter((each) => !isSideEffect(each));
   const needed = own.filter((each) => !isVague(each) || !explained.has(each.relation));
   const distinct = new Map(needed.map((each) => [`${each.action} ${each.kind} ${each.name}`, each]));
@@ -82,12 +88,26 @@ function summarize(catalogs: CatalogHistory, change: ObjectChange): ObjectSummar
   const isDroppedColumn = catalog === PG_ATTRIBUTE && change.after?.name.startsWith(DROPPED_COLUMN) === true;
   const after = isDroppedColumn ? undefined : change.after;
   const row = after ?? before;
-  if (row === undefined || row.kind === '' || row.name.startsWith(DROPPED_COLUMN)) return undefined;
+  if (row === undefined || row.name.startsWith(DROPPED_COLUMN)) return undefined;
+  const isAltered = before !== undefined && after !== undefined;
+  const toasted = catalog === PG_CLASS && row.kind === '' ? TOAST_TABLE.exec(row.name)?.[1] : undefined;
+  if (toasted !== undefined && isAltered && before.file === after.file && before.name === after.name) {
+    return summarizeDetail(catalogs, commit, [PG_CLASS, Number(toasted)], { action: 'alter', kind: 'definition' });
+  }
+  if (row.kind === '' || (row.isImplicit && !isAltered)) return undefined;
   if (isHidden(catalogs, row)) return undefined;
-  const isRenamed = before && after && (before.name !== after.name || before.schema !== after.schema);
+  const isMoved = isAltered && before.schema !== after.schema && !row.isImplicit;
+  const isRenamed = isAltered && (before.name !== after.name || isMoved);
   const action = before === undefined ? 'create' : after === undefined ? 'drop' : isRenamed ? 'rename' : 'alter';
   const qualified = (each: CatalogRow): string => qualifiedName(catalogs, each, commit);
-  const summary = { action, kind: row.kind, name: qualified(row), relation: 0, database: row.database } as const;
+  const summary = {
+    action,
+    kind: row.kind,
+    name: qualified(row),
+    relation: 0,
+    database: row.database,
+    isImplicit: row.isImplicit,
+  } as const;
   if (row.owner !== undefined) return summarizeDetail(catalogs, commit, row.owner, summary);
   if (row.relation === 0) {
     const own = { ...summary, ...(isRenamed && { formerName: qualified(before) }) };
@@ -96,8 +116,10 @@ function summarize(catalogs: CatalogHistory, change: ObjectChange): ObjectSummar
   const oid = catalog === PG_INHERITS ? row.id : row.relation;
   const relation = catalogs.existingAt(PG_CLASS, oid, commit);
   if (relation === undefined || catalogs.existingAt(PG_CLASS, oid, commit - 1) === undefined) return undefined;
-  if (['', 'index'].includes(relation.kind) || isHidden(catalogs, relation)) return undefined;
+  if (relation.kind === '' || isHidden(catalogs, relation)) return undefined;
   const whole = { kind: relation.kind, name: qualified(relation), relation: oid };
+  if (relation.kind === 'index')
+    return catalog === PG_ATTRIBUTE && isAltered ? { ...whole, action: 'alter' } : undefined;
   if (catalog === PG_INHERITS) return { ...whole, action: after === undefined ? 'detach' : 'attach' };
   const formerName = before?.name !== row.name && before ? `${whole.name}.${before.name}` : undefined;
   return { ...summary, name: `${whole.name}.${row.name}`, formerName, relation: oid };
@@ -108,11 +130,12 @@ function summarizeDetail(
   catalogs: CatalogHistory,
   commit: number,
   [catalog, id]: ObjectId,
-  { action, kind }: ObjectSummary,
+  { action, kind }: Pick<ObjectSummary, 'action' | 'kind'>,
 ): ObjectSummary | undefined {
   const owner = catalogs.existingAt(catalog, id, commit);
   if (owner === undefined || catalogs.existingAt(catalog, id, commit - 1) === undefined) return undefined;
-  const whole = owner.relation === 0 ? undefined : catalogs.rowAt(PG_CLASS, owner.relation, commit);
+  const whole =
+    owner.relation === 0 || catalog === PG_TYPE ? undefined : catalogs.rowAt(PG_CLASS, owner.relation, commit);
   // Strata hides its own objects from dumps as members of plpgsql.
   if (isHidden(catalogs, whole ?? owner) || (owner.kind === 'extension' && owner.name === 'plpgsql')) return undefined;
   const qualified = qualifiedName(catalogs, whole ?? owner, commit);
