@@ -7,6 +7,7 @@ import { commitsBehind } from './source-commits.ts';
 test('a reverted row is traced to the commits that changed it, and in doubt to all that changed its table', () => {
   const log = new CommitLog();
   const changes = [['t', '1'], ['t', '2'], ['t', '2'], ['u', '1'], ['u'], ['copied', '1']];
+  changes.push(['timed', '2026-01-01 00:00:00.5+00'], ['timed', '2026-01-01 00:00:00+00']);
   for (const [xid, [table, key]] of changes.entries()) {
     log.addRow(`public.${table}`, ['id'], [key && JSON.stringify([key])]);
     log.endCommit(xid, 0);
@@ -21,5 +22,7 @@ test('a reverted row is traced to the commits that changed it, and in doubt to a
   for (const xids of [xidsOf('t', '01'), xidsOf('t', '1', 2), xidsOf('t', '1', 1, ['code'])]) {
     assert.deepEqual(xids, [0, 1, 2]);
   }
+  assert.deepEqual(xidsOf('timed', '2026-01-01 09:00:00.5+09'), [6]);
+  assert.deepEqual(xidsOf('timed', '2025-12-31 20:30:00-03:30'), [7]);
   assert.deepEqual([xidsOf('copied', '1'), xidsOf('renamed', '1')], [undefined, undefined]);
 });

@@ -10,6 +10,7 @@ import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { isMixed, stateAt } from './resolve-commits.ts';
 
 const APPLIED_COMMITS_CLUSTER_VERSION = 19;
+const ZONED_TIME = /(\d{4}-\d\d-\d\d) (\d\d:\d\d:\d\d)(\.\d+)?([+-])(\d\d(?::\d\d){0,2})/g;
 
 /** Returns undefined unless the entry is mixed and has a log. Releases before 0.20.0 wrote none. */
 export async function readApplied(
@@ -40,11 +41,12 @@ export function commitsBehind(log: AppliedCommits, tables: readonly MergedTable[
     const writers = log.commits.filter((commit) => commit.tables[name] !== undefined);
     // The table was copied, or has had another name.
     if (writers.length === 0 || log.copiedTables.includes(name)) return undefined;
-    const logged = new Set(writers.flatMap((commit) => commit.tables[name]!.keys ?? []));
+    const logged = new Set(writers.flatMap((commit) => commit.tables[name]!.keys?.map(withoutZones) ?? []));
     const keys = keysOf(table, log.keyColumns[name]);
     const isExact = keys !== undefined && [...keys].every((key) => logged.has(key));
     for (const commit of writers) {
-      if (!isExact || commit.tables[name]!.keys?.some((key) => keys.has(key)) !== false) found.add(commit);
+      if (!isExact || commit.tables[name]!.keys?.some((key) => keys.has(withoutZones(key))) !== false)
+        found.add(commit);
     }
   }
   return log.commits.filter((commit) => found.has(commit));
@@ -59,5 +61,15 @@ function keysOf({ listed, inserted, updated, deleted }: MergedTable, columns: re
   if (columns === undefined || listed?.rows.length !== inserted + updated + deleted) return undefined;
   if (listed.key.length !== columns.length || !columns.every((name) => listed.key.includes(name))) return undefined;
   const rows = listed.rows.flatMap(({ before, after }) => [before ?? [], after ?? []].flat());
-  return new Set(rows.map((row) => JSON.stringify(columns.map((name) => row[name]))));
+  return new Set(rows.map((row) => withoutZones(JSON.stringify(columns.map((name) => row[name])))));
+}
+
+/** The log has times in UTC, and a merge has them in the database's time zone. They can be inside ranges or arrays. */
+function withoutZones(key: string): string {
+  return key.replaceAll(ZONED_TIME, (text, date: string, time: string, fraction = '', sign: string, offset: string) => {
+    const [hours = 0, minutes = 0, seconds = 0] = offset.split(':').map(Number);
+    const offsetMs = Number(`${sign}1000`) * (hours * 3600 + minutes * 60 + seconds);
+    const atMs = Date.parse(`${date}T${time}Z`) - offsetMs;
+    return Number.isNaN(atMs) ? text : `${atMs} ${fraction}`;
+  });
 }
