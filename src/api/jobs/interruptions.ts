@@ -34,6 +34,16 @@ export class Interruption extends StrataError {
   }
 }
 
+export class MissingBranch extends StrataError {
+  /** Undefined if the branch may never have existed. */
+  readonly deletedName: string | undefined;
+
+  constructor(projectId: string, branchId: string, deletedName: string | undefined) {
+    super('not-found', `branch ${branchId} does not exist in project ${projectId}`);
+    this.deletedName = deletedName;
+  }
+}
+
 export function isLostConnection(message: string): boolean {
   return LOST_CONNECTION.test(message);
 }
@@ -60,6 +70,11 @@ export function isUnexplained(error: unknown): boolean {
 /** Adds the outcome of a job to the error of an interruption. Returns any other error unchanged. */
 export function withOutcome(error: StrataError, kind: JobKind, isCommitted: boolean): StrataError {
   const [before, after = before] = OUTCOMES[kind] ?? [];
+  if (error instanceof MissingBranch && error.deletedName !== undefined) {
+    // The advice to try again does not apply.
+    const outcome = (isCommitted ? after : before)?.replace(/:.*/, '') ?? 'the operation has stopped';
+    return new StrataError('not-found', `branch ${error.deletedName} was deleted, so ${outcome}`, { cause: error });
+  }
   const event = error instanceof Interruption ? error.event : isUnexplained(error) ? eventOf(error.message) : undefined;
   if (before === undefined || event === undefined) return error;
   return new StrataError('unavailable', `${event}, so ${isCommitted ? after : before}`, { cause: error });

@@ -16,6 +16,7 @@
 import type { Job } from '../../api/jobs/job.ts';
 import type { Principal } from '../../api/access/policy.ts';
 import type { BranchPoint } from '../../api/control.ts';
+import { MissingBranch } from '../../api/jobs/interruptions.ts';
 import type { BranchCreateRequest, BranchUpdateOptions } from '../../api/v2/branches.ts';
 import type { EndpointOptions } from '../../api/v2/endpoints.ts';
 import type { QueryOf } from '../../api/v2/routes.ts';
@@ -129,7 +130,9 @@ export class Branches {
   get(projectId: string, branchId: string): BranchRow {
     const row = this.find(branchId);
     if (row?.project_id === projectId) return row;
-    throw new StrataError('not-found', `branch ${branchId} does not exist in project ${projectId}`);
+    const kept = this.#context.metadata.byId('branches', branchId);
+    const isDeleted = kept?.project_id === projectId && kept.deleted_at !== null;
+    throw new MissingBranch(projectId, branchId, isDeleted ? kept.name : undefined);
   }
 
   all(projectId: string): BranchRow[] {
@@ -230,6 +233,7 @@ export class Branches {
    * snapshot restore has replaced the branch meanwhile, because its name and endpoints then belong to another branch.
    */
   refuseReplaced(before: BranchRow): BranchRow {
+    if (this.find(before.id) === undefined) throw new MissingBranch(before.project_id, before.id, before.name);
     const branch = this.ready(before.project_id, before.id);
     if (branch.name === before.name || branch.state_changed_at === before.state_changed_at) return branch;
     throw new StrataError(

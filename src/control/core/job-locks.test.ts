@@ -67,6 +67,18 @@ test('of the jobs on different branches, only merges wait for each other', async
   }
 });
 
+test('a job whose branch is deleted names that branch, and says what it has changed', async () => {
+  const { branch } = await control.branches.create(project, { name: 'gone' }, []);
+  control.deletedBranches.delete(project.id, branch.id);
+  for (const read of [
+    () => control.branches.refuseReplaced(branch),
+    () => control.branches.ready(project.id, branch.id),
+  ]) {
+    const merging = operations.perform('merge', onMain, async () => read());
+    await assert.rejects(merging, fails('not-found', 'branch gone was deleted, so nothing was merged'));
+  }
+});
+
 test('a waiting job excludes nothing, and is rejected if its turn comes during a conflicting job', async () => {
   const ahead = await start('merge', onMain);
   const waiting = await start('merge', onDev);

@@ -234,7 +234,10 @@ test('a merge whose target is deleted reports the deletion', async () => {
   const client = (await platform.connect(await stage.url())).on('error', () => {});
   stage.defer(() => client.end());
   await client.query('BEGIN; LOCK items IN SHARE MODE');
-  const rejected = assert.rejects(stage.cli(`branches merge ${source.name} --into ${stage.name}`), /does not exist in/);
+  const rejected = assert.rejects(
+    stage.cli(`branches merge ${source.name} --into ${stage.name}`),
+    /branch deleted-target was deleted, so nothing was merged/,
+  );
   const isWaiting = async () => (await client.query('SELECT FROM pg_locks WHERE NOT granted')).rowCount !== 0;
   await waitUntil(isWaiting, 'the merge waits', TIMEOUT_MS);
   await stage.cli(`branches delete --yes ${stage.name}`);
