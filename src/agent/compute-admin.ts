@@ -40,7 +40,8 @@ import { readAppliedCommits } from './history/applied-commits.ts';
 import { findRow } from './history/find-row.ts';
 import { testCondition } from './history/test-condition.ts';
 import { applyGrants } from './imported-grants.ts';
-import { finishRecording, readTableSizes, startRecording } from './recording/recording.ts';
+import { readProductionTables } from './recording/production-tables.ts';
+import { finishRecording, startRecording } from './recording/recording.ts';
 import { rehearseScript, runScript } from './scripts/run-script.ts';
 import { endScriptSession } from './scripts/script-session.ts';
 
@@ -158,16 +159,16 @@ export class LocalComputeAdmin implements ComputeAdmin {
     this.#computes.require(endpointId).prefetch(hotPages);
   }
 
-  async startRecording(endpointId: string): Promise<void> {
-    await startRecording(this.#computes.requireWriter(endpointId));
+  async startRecording(endpointId: string, rollsBackPrepared: boolean): Promise<void> {
+    await startRecording(this.#computes.requireWriter(endpointId), rollsBackPrepared);
   }
 
   async finishRecording(endpointId: string): Promise<Recording> {
     return finishRecording(this.#computes.requireWriter(endpointId));
   }
 
-  async tableSizes(endpointId: string, database: string): Promise<Record<string, number>> {
-    return readTableSizes(this.#computes.requireWriter(endpointId), database);
+  async productionTables(endpointId: string, database: string, rehearsed: Readonly<Record<string, number>>) {
+    return readProductionTables(this.#computes.requireWriter(endpointId), database, rehearsed);
   }
 
   async rehearseScript(endpointId: string, job: ScriptJob, signal: AbortSignal): Promise<RehearsedScript> {

@@ -203,11 +203,18 @@ export interface ComputeAdmin extends ScriptRunner, PastQueries {
   /** Makes a compute that started with an empty cache fetch another compute's hot pages in the background. */
   prefetch(endpointId: string, hotPages: string): Promise<void>;
   /** Ends the users' sessions of a running primary, and records the statements and locks of all later ones. */
-  startRecording(endpointId: string): Promise<void>;
+  startRecording(endpointId: string, rollsBackPrepared: boolean): Promise<void>;
   /** Ends the users' sessions and the recording, and returns its report. */
   finishRecording(endpointId: string): Promise<Recording>;
-  /** Returns the sizes of a database's logged tables, by their names in a recording. Needs cluster version 19. */
-  tableSizes(endpointId: string, database: string): Promise<Readonly<Record<string, number>>>;
+  /**
+   * Describes a database's logged tables, and may analyze some. `rehearsed` has the sizes of the tables that a
+   * recording has read. Needs cluster version 19.
+   */
+  productionTables(
+    endpointId: string,
+    database: string,
+    rehearsed: Readonly<Record<string, number>>,
+  ): Promise<ProductionTables>;
   /** Throws `bad-request` with Postgres' own message if this version rejects one of the settings. */
   checkSettings(pgVersion: number, settings: PgSettings, pgBuild?: PgBuildName): Promise<void>;
   /** Replaces the platform's stored list of allowed extensions, also in running computes. */
@@ -364,4 +371,18 @@ export interface UncomparedRows {
    * database.
    */
   readonly relfilenode?: number;
+}
+
+/** A database's tables, by their names in a recording. */
+export type ProductionTables = Readonly<Record<string, ProductionTable>>;
+
+interface ProductionTable {
+  readonly names: readonly [schema: string, name: string];
+  /** Without generated columns. */
+  readonly columns: readonly string[];
+  /** The tables that its foreign keys reference. */
+  readonly references: readonly string[];
+  readonly bytes: number;
+  /** The size without dead space. It is estimated only if the rehearsed table is far smaller than `bytes`. */
+  readonly liveBytes?: number;
 }

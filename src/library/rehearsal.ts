@@ -7,6 +7,7 @@ import type { ApiClient } from '../api/client/api-client.ts';
 import type { Branch } from '../api/v2/branches.ts';
 import { branchParams } from '../api/v2/client-helpers.ts';
 import type { RowDifference, SchemaDifference } from '../api/v2/diffs.ts';
+import { REHEARSAL_MARK } from '../api/v2/rehearsal/mark.ts';
 import type { Recording } from '../api/v2/rehearsal/recordings.ts';
 import { StrataError } from '../base/errors.ts';
 
@@ -32,8 +33,6 @@ export interface RehearsalOptions {
 /** Runs the migration on the branch, and resolves to its exit code. */
 export type Migration = (branch: Branch) => Promise<number>;
 
-/** The annotation that marks a branch as created by a rehearsal. A rehearsal resets only branches that have it. */
-const MARK = 'strata-rehearsal';
 /** The lifetime of a temporary branch. It expires in case this process is killed before it can delete the branch. */
 const LIFETIME_MS = 24 * 3_600_000;
 /**
@@ -94,7 +93,7 @@ async function createOrReset(api: ApiClient, parent: Branch, name: string): Prom
   });
   const existing = branches.find((each) => each.name === name);
   if (existing === undefined) return create(api, parent, name, false);
-  if (annotations[existing.id]?.value[MARK] === undefined || existing.protected || existing.default) {
+  if (annotations[existing.id]?.value[REHEARSAL_MARK] === undefined || existing.protected || existing.default) {
     const next = 'specify another name, or delete that branch';
     throw new StrataError('conflict', `branch ${name} is not a rehearsal's branch, so it will not be reset: ${next}`);
   }
@@ -125,7 +124,7 @@ async function create(api: ApiClient, parent: Branch, name: string, isTemporary:
         ...(expiryMs < keyLimitMs && { expires_at: new Date(expiryMs).toISOString() }),
       },
       endpoints: [{ type: 'read_write', ...(isTemporary && { suspend_timeout_seconds: SUSPEND_TIMEOUT_SECONDS }) }],
-      annotation_value: { [MARK]: '' },
+      annotation_value: { [REHEARSAL_MARK]: '' },
     },
   });
   return branch;

@@ -360,7 +360,7 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
 
   async startRecording(): Promise<void> {}
 
-  async tableSizes() {
+  async productionTables() {
     return {};
   }
 

@@ -26,7 +26,9 @@ export interface Relation {
   /** For an index, a TOAST table or its index, the table that it belongs to. Otherwise the relation's own OID. */
   readonly table: number;
   readonly file: number;
+  /** For a table, its size with its TOAST table. */
   readonly bytes: number;
+  readonly toastBytes?: number | null;
   /** For a partition, the table that it belongs to. */
   readonly parent?: number | null;
   readonly isUnlogged?: boolean;
@@ -36,7 +38,10 @@ export interface Relation {
   readonly uniqueColumns?: number | null;
 }
 
-/** The statement scanned the relation and read `reads` rows or index entries, or updated or deleted `rows` of it. */
+/**
+ * The statement scanned the relation and read `reads` rows or index entries, updated or deleted `rows` of it, or
+ * inserted into it.
+ */
 export interface UsageEvent {
   readonly kind: 'usage';
   readonly relation: number;

@@ -13,7 +13,7 @@ const DEFAULT_ROWS_PER_PAGE = 16;
 /** `isRange` is true if the statement's plan reads the index by anything but a whole unique key. */
 export function isIndexScanOfTable(usage: UsageEvent, index: Relation, table: Relation, isRange: boolean): boolean {
   if (index.kind !== 'i' || index.name.startsWith('pg_toast.')) return false;
-  const pages = table.bytes / PAGE_BYTES;
+  const pages = (table.bytes - (table.toastBytes ?? 0)) / PAGE_BYTES;
   if (isRange && pages < REPRESENTATIVE_PAGES_MIN) return true;
   const rows = pages * (table.rowsPerPage ?? DEFAULT_ROWS_PER_PAGE);
   return usage.reads >= Math.max(SCANNED_ROWS_MIN, rows * SCANNED_SHARE);

@@ -10,6 +10,7 @@ import { formatBytes } from '../../base/format.ts';
 import { ADMIN_DATABASE } from '../../compute/admin/admin.ts';
 import { withAdminSession } from '../../compute/admin/admin-sessions.ts';
 import type { Compute } from '../../compute/compute.ts';
+import { rollBackPrepared } from '../../postgres/joint-commit.ts';
 import type { Catalog, RecordedDatabase, RecordedEvent } from './events.ts';
 import { readTableShapes } from './nonblocking/table-shapes.ts';
 import type { Migration } from './nonblocking/target.ts';
@@ -32,7 +33,9 @@ const RELATIONS = `
       'isUnlogged', c.relpersistence = 'u',
       'rowsPerPage', CASE WHEN c.reltuples > 0 THEN c.reltuples / nullif(c.relpages, 0) END,
       'uniqueColumns', CASE WHEN indisunique THEN indnkeyatts END,
-      'bytes', CASE WHEN c.relkind IN ('r', 'm') THEN coalesce(pg_relation_size(c.oid), 0) ELSE 0 END
+      'toastBytes', pg_relation_size(nullif(c.reltoastrelid, 0)),
+      'bytes', CASE WHEN c.relkind IN ('r', 'm')
+        THEN coalesce(pg_relation_size(c.oid), 0) + coalesce(pg_relation_size(nullif(c.reltoastrelid, 0)), 0) ELSE 0 END
     )), '{}') AS relations
   FROM pg_class AS c
     JOIN pg_namespace AS n ON n.oid = c.relnamespace
@@ -42,11 +45,12 @@ const RELATIONS = `
 
 const SESSIONS = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND usesysid <> 10";
 
-export async function startRecording(compute: Compute): Promise<void> {
+export async function startRecording(compute: Compute, rollsBackPrepared = false): Promise<void> {
   await withAdminSession(compute.adminAddress, ADMIN_DATABASE, async (admin) => {
     // End the sessions twice: first because their locks could block the reading of table sizes, and again because a
     // session that logs in before the file exists is not recorded.
     await endSessions(admin);
+    if (rollsBackPrepared) await rollBackPrepared(admin, (database) => compute.openSession(database));
     const catalog: Record<number, RecordedDatabase> = {};
     for (const { oid, name } of (await admin.query<{ oid: number; name: string }>(DATABASES)).rows) {
       const shapes = await withAdminSession(compute.adminAddress, name, readTableShapes);
@@ -86,13 +90,6 @@ export async function finishRecording(compute: Compute): Promise<Recording> {
   return recording.longest_lock_ms === 0 ? recording : withAdvice(compute, recording, report!.catalog, texts);
 }
 
-/** Returns the size of each table, by the name under which a recording lists it. */
-export async function readTableSizes(compute: Compute, database: string): Promise<Record<string, number>> {
-  const tables = Object.values(await readRelations(compute, database)).filter(({ kind }) => 'rpm'.includes(kind));
-  const logged = tables.filter(({ isUnlogged }) => !isUnlogged);
-  return Object.fromEntries(logged.map(({ name, bytes }) => [name, bytes]));
-}
-
 async function withAdvice(
   compute: Compute,
   recording: Recording,
@@ -119,7 +116,7 @@ async function withAdvice(
   return { ...recording, statements };
 }
 
-async function readRelations(compute: Compute, database: string): Promise<RecordedDatabase['relations']> {
+export async function readRelations(compute: Compute, database: string): Promise<RecordedDatabase['relations']> {
   const { rows } = await withAdminSession(compute.adminAddress, database, (client) =>
     client.query<Pick<RecordedDatabase, 'relations'>>(RELATIONS),
   );

@@ -4,6 +4,7 @@
  * exclusive lock blocks nothing, because other sessions see the index only after the commit.
  */
 import {
+  causesAmong,
   isQuickQuery,
   type ReadTable,
   type RecordedStatement,
@@ -16,6 +17,9 @@ import { heldUs, LockSpans, locksOf, type Span } from './lock-spans.ts';
 
 const STATEMENTS_MAX = 500;
 export const TABLES_MAX = 50;
+const ERRORS_MAX = 100;
+/** Statements that read all rows, and succeed with any values. An index has no expression, and is not unique. */
+const TAKES_ANY_VALUES = /^(?:create\s+index\s[^()]*\([^()]*\)[\s;]*$|(?:reindex|vacuum|cluster|analyze)\b)/i;
 const NEW_INDEX = { kind: 'i', file: 0, bytes: 0 };
 const LEADING_COMMENTS = /^(?:[\s;]+|--.*|\/\*(?:(?!\/\*)[^])*?\*\/)*/;
 
@@ -25,6 +29,7 @@ interface Effects {
   /** The tables that got a new file, and whether their rows were copied into it. */
   readonly replaced: Map<number, boolean>;
   readonly scanned: Set<number>;
+  readonly used: Set<number>;
   /** The indexes that a plan reads by anything but a whole unique key. */
   readonly ranged: Set<number>;
   readonly changedRows: Map<number, number>;
@@ -80,7 +85,7 @@ export class Report {
     }
     const relation = database.relations[event.relation];
     if (relation === undefined) return;
-    if (event.kind === 'usage') this.#noteRead(database, relation.table);
+    if (event.kind === 'usage') effects.used.add(relation.table);
     if (event.kind === 'lock') locks.lock(event);
     else if (event.kind === 'unlock') locks.unlock(event);
     else if (event.kind === 'drop') effects.dropped.add(event.relation);
@@ -122,10 +127,13 @@ export class Report {
     };
   }
 
-  #noteRead({ name: database, relations }: RecordedDatabase, oid: number): void {
+  #noteRead({ name: database, relations }: RecordedDatabase, oid: number, { event }: Statement): void {
     const table = relations[oid];
     if (table === undefined || !'rm'.includes(table.kind)) return;
-    this.#readTables.set(table, { database, name: table.name, bytes: table.bytes, is_unlogged: !!table.isUnlogged });
+    if (this.#readTables.get(table)?.depends_on_values) return;
+    const read = { database, name: table.name, bytes: table.bytes, is_unlogged: !!table.isUnlogged };
+    const takesAny = TAKES_ANY_VALUES.test(event.sql.replace(LEADING_COMMENTS, ''));
+    this.#readTables.set(table, { ...read, depends_on_values: !takesAny });
   }
 
   #sessionOf({ pid, database: oid }: RecordedEvent): Session {
@@ -160,7 +168,8 @@ export class Report {
     if (event.command === 'PREPARE TRANSACTION') {
       this.#notes.add('The locks of a prepared transaction are counted only until PREPARE TRANSACTION.');
     }
-    for (const table of statement.rewrites) this.#noteRead(session.database, table);
+    for (const table of [...session.effects.used, ...statement.rewrites])
+      this.#noteRead(session.database, table, statement);
     this.#statements.push(statement);
     session.last = statement;
     session.effects = noEffects();
@@ -175,14 +184,15 @@ export class Report {
   }
 
   /**
-   * Selects the statements to report: the last error, the first scans of tables, the longest locks, and then the
-   * slowest. Quick queries come last.
+   * Selects the statements to report: the first and the last errors, the first scans of tables, the longest locks, and
+   * then the slowest. Quick queries come last.
    */
   #listed(): readonly Statement[] {
     const all = this.#statements;
     if (all.length <= STATEMENTS_MAX) return all;
     this.#notes.add(`Only the ${STATEMENTS_MAX} statements with the longest locks and durations are listed.`);
-    const lastError = all.findLast(({ event }) => event.error !== undefined);
+    const causes = causesAmong(all, ({ event }) => (event.error === undefined ? undefined : event.code));
+    const errors = new Set([causes[0], ...causes.slice(-ERRORS_MAX)]);
     const scanned = new Set<number>();
     const isFirstScan = ({ rewrites, scans }: Statement): boolean =>
       [...rewrites, ...scans].filter((table) => scanned.size < scanned.add(table).size).length > 0;
@@ -190,7 +200,7 @@ export class Report {
     const ranked = all.map((statement) => {
       const { spans, event } = statement;
       const lockUs = spans.reduce((most, span) => Math.max(most, heldUs(span, this.#lastUs) + 1), 0);
-      const isRequired = statement === lastError || firstScans.has(statement);
+      const isRequired = errors.has(statement) || firstScans.has(statement);
       const us = isQuickQuery(summaryOf(statement)) ? -1 : event.atUs - event.startUs;
       return { statement, lockUs: isRequired ? Number.MAX_VALUE : lockUs, us };
     });
@@ -242,6 +252,7 @@ function noEffects(): Effects {
     dropped: new Set(),
     replaced: new Map(),
     scanned: new Set(),
+    used: new Set(),
     ranged: new Set(),
     changedRows: new Map(),
     endsUs: [],

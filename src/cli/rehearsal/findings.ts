@@ -1,5 +1,10 @@
 /** Puts the facts of a rehearsal into words, for both the text and the Markdown report, and checks its limits. */
-import { isQuickQuery, type RecordedStatement, type TableLock } from '../../api/v2/rehearsal/recordings.ts';
+import {
+  causesAmong,
+  isQuickQuery,
+  type RecordedStatement,
+  type TableLock,
+} from '../../api/v2/rehearsal/recordings.ts';
 import { longestLock, underestimatedLocks, worstLock } from '../../api/v2/rehearsal/worst-lock.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
 import { diffText } from '../../library/diff-text.ts';
@@ -48,7 +53,7 @@ export function failuresOf(rehearsal: Rehearsal, { maxLock, failOnScan, allowErr
   } else if (maxLock !== undefined && unmeasured !== undefined) {
     failures.push(
       `the limit of ${formatMs(maxLock)} cannot be checked, because statement ${unmeasured.statement.number} reads a ` +
-        `blocked table (${sizesOf(unmeasured.lock)}): avoid that, or rehearse on a branch that has the rows`,
+        `blocked table (${sizesOf(unmeasured.lock)}): avoid that, or rehearse on a branch that has as much data`,
     );
   }
   const scanning = statements.find(({ rewrites, scans }) => rewrites.length + scans.length > 0);
@@ -62,9 +67,13 @@ export function verdictOf({ failures, unjudged }: CheckedRehearsal): string {
   return failures.length > 0 ? 'failed' : unjudged ? 'passed, but could not judge everything' : 'passed';
 }
 
-/** Returns the statement that has probably ended the command, or else the first one that failed. */
-export function failedStatement({ exit_code: exitCode, statements }: Rehearsal): RecordedStatement | undefined {
-  return statements.filter(({ error }) => error !== undefined).at(exitCode === 0 ? 0 : -1);
+/**
+ * Returns the first statement that failed. If the command failed, the last one precedes it, because a tool can expect
+ * an early error, and can also fail again while it cleans up.
+ */
+export function failedStatements({ exit_code: exitCode, statements }: Rehearsal): RecordedStatement[] {
+  const causes = causesAmong(statements, ({ error }) => error?.code);
+  return [...new Set([...(exitCode === 0 ? [] : causes.slice(-1)), ...causes.slice(0, 1)])];
 }
 
 export function summaryOf(rehearsal: Rehearsal, quote: Quote): string[] {

@@ -12,7 +12,7 @@ import {
   type CheckedRehearsal,
   diffsOf,
   durationOf,
-  failedStatement,
+  failedStatements,
   findingsOf,
   oneLine,
   printableSql,
@@ -34,10 +34,10 @@ export const UNFINISHED_MARKDOWN =
 export function rehearsalMarkdown(rehearsal: CheckedRehearsal): string {
   const { branch, failures, notes, unjudged = [] } = rehearsal;
   const { shown: statements, notes: omissions } = shownStatements(rehearsal);
-  const [failed, worst] = [failedStatement(rehearsal), worstLock(rehearsal)?.statement];
+  const [failed, worst] = [failedStatements(rehearsal), worstLock(rehearsal)?.statement];
   // A size limit cuts off the end of the table, so the important statements come first.
   const rank = (each: RecordedStatement): number =>
-    [each === failed, each === worst, each.error, each.rewrites[0] ?? each.scans[0], true].findIndex(Boolean);
+    [failed.includes(each), each === worst, each.error, each.rewrites[0] ?? each.scans[0], true].findIndex(Boolean);
   const notable = statements.filter((statement) => cellOf(statement) !== '').sort((a, b) => rank(a) - rank(b));
   const alternatives = statements.flatMap(({ number, nonblocking_sql: steps }) =>
     steps ? [[`-- Instead of statement ${number}`, ...steps.map(printableSql)].join('\n')] : [],
@@ -51,9 +51,9 @@ export function rehearsalMarkdown(rehearsal: CheckedRehearsal): string {
     `### Migration rehearsal ${verdictOf(rehearsal)}`,
     list([
       ...failures.map((failure) => `**${failure[0]!.toUpperCase()}${failure.slice(1)}.**`),
-      ...(failed
-        ? [`Statement ${failed.number} failed with SQLSTATE ${code(failed.error!.code)}: ${code(shortSql(failed))}`]
-        : []),
+      ...failed.map(
+        (each) => `Statement ${each.number} failed with SQLSTATE ${code(each.error!.code)}: ${code(shortSql(each))}`,
+      ),
     ]),
     [...summaryOf(rehearsal, code), ...kept].join(' '),
     list(unjudged.map(code)),

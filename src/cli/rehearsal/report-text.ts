@@ -3,7 +3,7 @@ import {
   type CheckedRehearsal,
   diffsOf,
   durationOf,
-  failedStatement,
+  failedStatements,
   findingsOf,
   oneLine,
   printableSql,
@@ -28,11 +28,10 @@ export function rehearsalText(rehearsal: CheckedRehearsal): string {
       ...[...details.map((detail) => `! ${detail}`), ...advice].map((line) => ''.padStart(width + 2) + line),
     ];
   });
-  const failed = failedStatement(rehearsal);
   const verdict = [
     `The rehearsal ${verdictOf(rehearsal)}.`,
     ...rehearsal.failures.map((failure) => `! ${oneLine(failure)}`),
-    ...(failed ? [`Statement ${failed.number} failed: ${oneLine(failed.error!.message)}`] : []),
+    ...failedStatements(rehearsal).map(({ number, error }) => `Statement ${number} failed: ${oneLine(error!.message)}`),
     ...summaryOf(rehearsal, oneLine),
     ...(rehearsal.unjudged ?? []).map(oneLine),
   ];

@@ -81,6 +81,20 @@ test('a report begins with its verdict, the failed statement and the worst lock,
   assert.match(rehearsalMarkdown(failed).slice(0, 600), /Statement 401 failed with SQLSTATE `22P02`: `the last one`/);
 });
 
+test("a report blames the error that aborted a transaction, and not the tool's cleanup", () => {
+  const report = reportOf('orders', 1);
+  const blamed = (...codes: string[]) => {
+    const statements = codes.map((code, at) => ({
+      ...report.statements[0]!,
+      number: at + 1,
+      error: { code, message: '' },
+    }));
+    return rehearsalMarkdown({ ...report, exit_code: 1, statements }).match(/(?<=^- Statement )\d+/gm);
+  };
+  assert.deepEqual(blamed('23505', '25P02', '3B001'), ['1']);
+  assert.deepEqual(blamed('42P01', '23505', '25P02'), ['2', '1']);
+});
+
 test('a lock on a table that is far larger in production is the worst, and passes no limit', () => {
   const report = reportOf('orders', 1);
   const { error: _, ...first } = report.statements[0]!;

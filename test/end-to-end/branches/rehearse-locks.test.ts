@@ -244,6 +244,38 @@ test("a rehearsal on a schema-only branch shows production's sizes, and says wha
   );
 });
 
+test("production's size has TOAST, its dead space is no gap, and an insert into an emptied table is one", async () => {
+  await deployment.psql(`CREATE SCHEMA sized; CREATE TABLE sized.seeds AS SELECT 1 AS id;
+    CREATE TABLE sized.docs (id int, body text) WITH (autovacuum_enabled = off, toast.autovacuum_enabled = off);
+    ALTER TABLE sized.docs ALTER body SET STORAGE EXTERNAL; CREATE TABLE sized.files (LIKE sized.docs INCLUDING ALL);
+    INSERT INTO sized.docs SELECT n, repeat('x', 100000) FROM generate_series(1, 60) AS n;
+    INSERT INTO sized.files TABLE sized.docs; DELETE FROM sized.docs WHERE id % 4 > 0`);
+  const { branch } = await api.request('POST /projects/:project/branches', {
+    project: main.project_id,
+    body: { branch: { name: 'compact', parent_id: main.id }, endpoints: [{ type: 'read_write' }] },
+  });
+  const client = await new Client(
+    withoutVerification((await cli(deployment, 'connection-string', branch.id)).trim()),
+  ).connect();
+  await client.query('DELETE FROM sized.files WHERE id % 4 > 0; TRUNCATE sized.seeds');
+  await client.query('VACUUM FULL sized.docs, sized.files');
+  // The rehearsal's branch inherits this lock.
+  await client.query("BEGIN; LOCK sized.docs IN ROW EXCLUSIVE MODE; PREPARE TRANSACTION 'inherited'");
+  const report = await rehearsing(async (connect) => {
+    await (
+      await connect()
+    ).query(`SET lock_timeout = '5s'; CREATE INDEX ON sized.docs (id);
+      ALTER TABLE sized.files ALTER id TYPE bigint; INSERT INTO sized.seeds VALUES (1)`);
+  }, branch);
+  await client.query("COMMIT PREPARED 'inherited'").finally(() => client.end());
+  await deployment.psql('DROP SCHEMA sized CASCADE');
+  assert.deepEqual(
+    report.unjudged!.map((gap) => gap.split(' ')[0]),
+    ['sized.files', 'sized.seeds'],
+  );
+  assert.match(failuresOf(report, { maxLock: 60_000 }).join(), /statement 3 reads .* 5\.9\d MB in production/);
+});
+
 test('a lock on an index that the migration created counts once other sessions can see that index', async () => {
   const expected = {
     'CREATE INDEX events_id ON ONLY events (id)': 'ShareLock events',

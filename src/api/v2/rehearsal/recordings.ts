@@ -6,7 +6,10 @@ import { amount, bytes, count, flag, text } from '../values.ts';
 
 const storageWait = described(amount, 'The part of that time which was spent fetching pages from storage');
 
-const productionBytes = described(bytes, 'The size of the table of that name in production, if it is known');
+const productionSizes = {
+  production_bytes: described(bytes, 'The size of the table of that name in production, if it is known'),
+  production_live_bytes: described(bytes, 'An estimate of that size without dead space, if the sizes differ widely'),
+};
 
 const tableLock = record(
   {
@@ -21,7 +24,7 @@ const tableLock = record(
   },
   {
     index: described(text, 'The index that was locked, if the table itself was not locked in this mode'),
-    production_bytes: productionBytes,
+    ...productionSizes,
   },
 );
 export type TableLock = Static<typeof tableLock>;
@@ -67,9 +70,18 @@ export function isQuickQuery(
   return isQuery && each.duration_ms - each.storage_wait_ms < QUICK_QUERY_MS;
 }
 
+/** In an aborted transaction, each statement fails, and a tool's cleanup can miss its savepoint or its transaction. */
+const FOLLOWING_ERRORS = ['25P02', '3B001', '25P01'];
+
+/** Returns the failed statements, without those whose error only follows from an earlier one. */
+export function causesAmong<T>(statements: readonly T[], codeOf: (statement: T) => string | undefined): T[] {
+  const failed = statements.filter((each) => codeOf(each) !== undefined);
+  return failed.filter((each, at) => at === 0 || !FOLLOWING_ERRORS.includes(codeOf(each)!));
+}
+
 const readTable = record(
   { database: text, name: text, bytes, is_unlogged: flag },
-  { production_bytes: productionBytes },
+  { ...productionSizes, depends_on_values: described(flag, 'Whether other values could make a statement fail') },
 );
 export type ReadTable = Static<typeof readTable>;
 
@@ -83,7 +95,7 @@ const recording = record(
     notes: list(text),
   },
   {
-    read_tables: described(list(readTable), 'The existing tables whose rows the statements have read or rewritten'),
+    read_tables: described(list(readTable), 'The existing tables whose rows the statements have read or written'),
     unjudged: described(list(text), 'What the recording says nothing about, because production has other rows'),
   },
 );

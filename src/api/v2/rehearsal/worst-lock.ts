@@ -22,7 +22,8 @@ export function underestimatedLocks({ statements }: Pick<Recording, 'statements'
     for (const lock of statement.locks.toReversed()) locks.set(keyOf(lock.table), lock);
     return [...statement.rewrites, ...statement.scans].flatMap((table) => {
       const lock = locks.get(keyOf(table));
-      return lock !== undefined && isUndersized(lock.table_bytes, lock.production_bytes) ? { statement, lock } : [];
+      const real = lock?.production_live_bytes ?? lock?.production_bytes;
+      return lock !== undefined && isUndersized(lock.table_bytes, real) ? { statement, lock } : [];
     });
   });
   return found.sort((a, b) => b.lock.production_bytes! - a.lock.production_bytes!);

@@ -31,7 +31,7 @@
  * and flushes its statistics.
  */
 struct counts {
-	int64_t scans, reads, rows;
+	int64_t scans, reads, rows, inserts;
 };
 
 struct relation {
@@ -131,7 +131,8 @@ static struct counts counts_of(Oid oid)
 	struct counts counts = {(int64_t)DirectFunctionCall1Coll(pg_stat_get_xact_numscans, 0, oid),
 	                        (int64_t)DirectFunctionCall1Coll(pg_stat_get_xact_tuples_returned, 0, oid),
 	                        (int64_t)(DirectFunctionCall1Coll(pg_stat_get_xact_tuples_updated, 0, oid) +
-	                                  DirectFunctionCall1Coll(pg_stat_get_xact_tuples_deleted, 0, oid))};
+	                                  DirectFunctionCall1Coll(pg_stat_get_xact_tuples_deleted, 0, oid)),
+	                        (int64_t)DirectFunctionCall1Coll(pg_stat_get_xact_tuples_inserted, 0, oid)};
 	CurrentMemoryContext = outer;
 	return counts;
 }
@@ -142,7 +143,7 @@ static void refresh_counts(void)
 	hash_seq_init(&scan, relations);
 	for (struct relation *each; (each = hash_seq_search(&scan)) != NULL;) {
 		each->before = counts_of(each->oid);
-		if (!each->is_used && each->before.scans == 0 && each->before.rows == 0)
+		if (!each->is_used && each->before.scans == 0 && each->before.rows == 0 && each->before.inserts == 0)
 			hash_search(relations, &each->oid, HASH_REMOVE, NULL);
 	}
 	are_counts_stale = false;
@@ -156,7 +157,7 @@ static void record_usage(void)
 			continue;
 		struct counts now = counts_of(used->oid);
 		int64_t scans = now.scans - used->before.scans, rows = now.rows - used->before.rows;
-		if (scans > 0 || rows > 0)
+		if (scans > 0 || rows > 0 || now.inserts > used->before.inserts)
 			emit("usage", "\"relation\":%u,\"scans\":%" PRId64 ",\"reads\":%" PRId64 ",\"rows\":%" PRId64, used->oid,
 			     scans, now.reads - used->before.reads, rows);
 		used->before = now;

@@ -1,5 +1,7 @@
 /** API routes that record the statements and locks of a branch's sessions. The compute keeps the recording. */
+import { REHEARSAL_MARK } from '../../../api/v2/rehearsal/mark.ts';
 import { StrataError } from '../../../base/errors.ts';
+import { isProduction } from '../../core/production.ts';
 import { withProductionSizes } from '../../diff/production-sizes.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 
@@ -14,7 +16,10 @@ export function registerRecordings({ serve, control }: ApiScope): void {
   };
 
   serve('POST /projects/:project/branches/:branch/recording', async ({ params }) => {
-    await withWriter(params, (id) => context.computeAdmin.startRecording(id));
+    // No coordinator ends the prepared transactions that a rehearsal's branch has inherited, so their locks would stay.
+    const branch = branches.ready(params.project, params.branch);
+    const isRehearsal = REHEARSAL_MARK in JSON.parse(branch.annotation) && !isProduction(context.metadata, branch);
+    await withWriter(params, (id) => context.computeAdmin.startRecording(id, isRehearsal));
     return {};
   });
 
