@@ -47,10 +47,12 @@ export interface TableWriters {
   readonly mayPrepare?: true;
   /** Rewritten, updated in bulk, or written after a schema change that no record of a migration has followed. */
   readonly mayBackfill?: true;
-  /** What migrations have done to its rows. */
-  readonly inserted?: true;
-  readonly updated?: true;
-  readonly deleted?: true;
+  /** How many rows migrations have written. A row counts each time. */
+  readonly inserted?: number;
+  readonly updated?: number;
+  readonly deleted?: number;
+  /** The part of the source's WAL from the first step of any migration to the last one. Set with `isMigrated`. */
+  readonly steps?: Pick<UpdateRange, 'fromLsn' | 'toLsn'>;
   /** Updated outside all migrations. */
   readonly hasOtherUpdates?: true;
   /** The parts of the source's WAL in which only migrations have updated it. Incomplete if more than `RANGES_MAX`. */

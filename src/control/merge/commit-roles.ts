@@ -11,6 +11,8 @@ export type WritingCommit = Pick<SummarizedCommit, 'tables' | 'schemaChanges' | 
 /** A longer time between two commits separates two activities. Each row of the later commit extends it. */
 const PAUSE_US = 2_000_000;
 const ROW_US = 1000;
+/** A slow statement looks like a pause before its commit, but not like a longer one than this. */
+const STATEMENT_US = 600_000_000;
 /** These tools record even a transactional migration separately. They do so directly after its last statement. */
 const SEPARATE_RECORDS = /^(?:django_migrations|flyway_schema_history)$/;
 const RECORD_GAP_US = 1_000_000;
@@ -78,11 +80,40 @@ function stepsBefore<Commit extends WritingCommit>(
   const known = first ?? since.length - 1;
   let start = known;
   while (start > 0 && !isPause(since[start - 1]!, since[start]!)) start--;
-  return since.filter((each, at) => {
-    if (at < start) return !isSeparate && isSetBased(each);
+  const steps = since.filter((each, at) => {
+    if (at < start) return false;
     if (at >= known || first === undefined || isSetBased(each)) return true;
     return !isSeparate && (isEdit(each) || insertedIn(each) > 1);
   });
+  return isSeparate ? steps : [...stepsBeforePause(since.slice(0, start), since[start]!, steps), ...steps];
+}
+
+/**
+ * Returns those of the `earlier` commits that a slow statement may have separated from the `known` steps, which begin
+ * with the activity of `next`. They are in the last activity before a step, or write a table that a step changes.
+ */
+function stepsBeforePause<Commit extends WritingCommit>(
+  earlier: readonly Commit[],
+  next: Commit,
+  known: readonly Commit[],
+): Commit[] {
+  const changed = known.flatMap(({ tables, schemaChanges }) => [
+    ...tables.map(nameOf),
+    ...schemaChanges.flatMap(({ name, formerName }) => [name, formerName ?? name]),
+  ]);
+  const names = [...new Set(changed)];
+  const isChanged = (table: TableCounts) => names.some((name) => `${name}.`.startsWith(`${nameOf(table)}.`));
+  const steps: Commit[] = [];
+  let [first, pauseCount] = [next, 0];
+  for (const commit of earlier.toReversed()) {
+    if (first.timeUs - commit.timeUs > STATEMENT_US) break;
+    if (isPause(commit, next)) pauseCount++;
+    next = commit;
+    if (!isSetBased(commit) || (pauseCount > 1 && !commit.tables.some(isChanged))) continue;
+    steps.push(commit);
+    [first, pauseCount] = [commit, 0];
+  }
+  return steps;
 }
 
 /** Returns the steps directly before and after the schema change `commits[at]`, which has no record. */

@@ -17,7 +17,7 @@ const CHANGES: Readonly<Record<string, SchemaChange>> = {
   truncate: { action: 'truncate', kind: 'table', name: 'public.app' },
 };
 
-/** Commas divide commits. Each `+` before a table inserts a row, each `~` updates one, and `pause` adds a delay. */
+/** Commas divide commits. A `+` before a table inserts a row, a `~` updates one, and `pause` or `later` is a delay. */
 function writersOf(history: string) {
   let timeUs = 0;
   const commits = history.split(', ').map((commit, at): WritingCommit => {
@@ -28,7 +28,7 @@ function writersOf(history: string) {
     });
     return {
       ...{ beforeLsn: at, lsn: at + 1 },
-      timeUs: (timeUs += words.includes('pause') ? 5_000_000 : 1000),
+      timeUs: (timeUs += words.includes('later') ? 3_600_000_000 : words.includes('pause') ? 5_000_000 : 1000),
       tables: tables.map((table) => ({ ...table, schema: 'public', deleted: 0 })),
       schemaChanges: words.flatMap((word) => CHANGES[word] ?? []),
     };
@@ -55,6 +55,12 @@ test("a migration's rows are told from those of the application", () => {
     ['+app, ~step, ddl, +schema_migrations', 'step'],
     ['~~step, ~app, pause ddl, +schema_migrations', 'step'],
     ['+app, ~app, pause +step, ~more, pause +schema_migrations', 'step,more'],
+    // A slow statement looks like a pause.
+    ['~~step, pause ~~more, pause ddl, +schema_migrations', 'step,more'],
+    ['~~app, pause +app, pause ~~t, pause +app, pause ddl, +schema_migrations', 't'],
+    ['~~app, pause +app, pause try, +schema_migrations', ''],
+    ['~~app, pause +app, pause ~step, +schema_migrations', 'step'],
+    ['~~t, later ddl, +schema_migrations', ''],
     // An object that was tried and dropped begins no migration.
     ['try, +app, untry, +app, ~~app, ddl +schema_migrations', ''],
     ['try, untry, +app, pause ddl, +schema_migrations', ''],
@@ -94,4 +100,11 @@ test("the ranges of a migration's updates exclude those of the application", () 
   const step = '~t +schema_migrations';
   const ranges = writersOf(`~t, ${step}, +t, ${step}, ~t, ${step}`).get('public.t')!.updateRanges!;
   assert.equal(ranges.map(({ fromLsn, toLsn }) => `${fromLsn}-${toLsn}`).join(), '1-4,5-6');
+});
+
+test("only the migrations' writes are counted", () => {
+  const { inserted, updated, steps } = writersOf('+t, ~~t +schema_migrations, ~t, +~t +schema_migrations, +t').get(
+    'public.t',
+  )!;
+  assert.deepEqual([inserted, updated, steps], [1, 3, { fromLsn: 1, toLsn: 4 }]);
 });

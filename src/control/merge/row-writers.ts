@@ -57,6 +57,8 @@ function byTable(commits: readonly WritingCommit[], roles: ReadonlyMap<WritingCo
   const add = (table: string, more: TableWriters | undefined) => writers.set(table, { ...writers.get(table), ...more });
   /** The tables that the application has not updated since a migration did. */
   const undisturbed = new Set<string>();
+  const migrated = commits.filter((commit) => roles.get(commit)?.isMigrated);
+  const steps = migrated[0] && { fromLsn: migrated[0].beforeLsn, toLsn: migrated.at(-1)!.lsn };
   for (const commit of commits) {
     for (const { action, kind, name, formerName } of commit.schemaChanges) {
       if (formerName !== undefined && kind === 'schema') return new Map();
@@ -77,11 +79,13 @@ function byTable(commits: readonly WritingCommit[], roles: ReadonlyMap<WritingCo
         add(table, { updateRanges: [...ranges.slice(0, RANGES_MAX), { table, fromLsn, toLsn: commit.lsn }] });
         undisturbed.add(table);
       }
+      const sums = writers.get(table);
       add(table, {
         ...role,
-        ...(role?.isMigrated && inserted > 0 && { inserted: true }),
-        ...(role?.isMigrated && updated > 0 && { updated: true }),
-        ...(role?.isMigrated && deleted > 0 && { deleted: true }),
+        ...(role?.isMigrated && { steps }),
+        ...(role?.isMigrated && inserted > 0 && { inserted: (sums?.inserted ?? 0) + inserted }),
+        ...(role?.isMigrated && updated > 0 && { updated: (sums?.updated ?? 0) + updated }),
+        ...(role?.isMigrated && deleted > 0 && { deleted: (sums?.deleted ?? 0) + deleted }),
         ...(isOthers && { hasOtherUpdates: true }),
         ...(updated >= BULK_ROWS && { mayBackfill: true }),
       });

@@ -57,6 +57,18 @@ test("a review tells the columns that a migration has updated from the applicati
   assert.match(JSON.stringify((await requests.review(request.path)).warnings), /has updated b in public.accounts/);
 });
 
+test("a review finds a part of a data step, whatever the target's rows are", async () => {
+  await psql(`CREATE TABLE plans (id int PRIMARY KEY, kind text); INSERT INTO plans VALUES (1, 'a'), (2, 'b')`);
+  const script = `UPDATE plans SET kind = 'x' WHERE kind = 'a'; INSERT INTO schema_migrations VALUES ('4')`;
+  const whole = `UPDATE plans SET kind = 'y' WHERE kind = 'b'; ${script}`;
+  const request = await ScriptRequest.create(requests, 'halved', whole, script);
+  await psql(`INSERT INTO plans VALUES (3, 'a')`);
+  assert.match(JSON.stringify((await requests.review(request.path)).warnings), /updated 2 rows of public.plans, but/);
+  await psql('DELETE FROM plans WHERE id <> 2');
+  await request.attach(whole);
+  assert.deepEqual((await requests.review(request.path)).warnings, []);
+});
+
 test('a script runs as the chosen role, and commits where Postgres requires it', async () => {
   const schema = `CREATE TYPE size AS ENUM ('s'); CREATE TABLE items (id serial, size size)`;
   const label = `ALTER TYPE size ADD VALUE 'm'`;

@@ -20,28 +20,28 @@ test("a script is asked for the source's data steps, and not for the rows of its
     [{ ...used, isMigrated: true }, table(['old', 'new']), table(['new']), /^$/],
     [{ ...used, mayBackfill: true }, table(['old', 'old', 'new']), [], /^$/],
     [{ ...used, mayBackfill: true }, table(['new', 'new']), [], /has updated new in s.t/],
-    [{ ...used, isMigrated: true, updated: true }, table(['old', 'new']), table(['old']), /has updated new in s.t/],
-    [{ ...used, isMigrated: true, updated: true }, table(['old', 'new']), table(['new']), /has updated old in s.t/],
+    [{ ...used, isMigrated: true, updated: 1 }, table(['old', 'new']), table(['old']), /has updated new in s.t/],
+    [{ ...used, isMigrated: true, updated: 1 }, table(['old', 'new']), table(['new']), /has updated old in s.t/],
     [{ isMigrated: true }, table(['old', 'new']), table(['new']), /has updated old in s.t/],
-    [{ isMigrated: true, deleted: true }, table(['new'], 1), table(['new']), /has deleted rows/],
+    [{ isMigrated: true, deleted: 1 }, table(['new'], 1), table(['new']), /has deleted rows/],
     [{ isMigrated: true }, table(['old']), [], /the script changes none/],
     [undefined, table(['old']), [], /the script changes none/],
   ];
   for (const [its, tables, written, expected] of cases) {
     const writers = new Map(its && [['s.t', its]]);
     const source = { tables, objects: [{ ...added, name: 'new' }], writers, stepColumns: new Map() };
-    const writes = new Map<string, TableWriters>(written.length === 0 ? [] : [['s.t', { updated: true }]]);
+    const writes = new Map<string, TableWriters>(written.length === 0 ? [] : [['s.t', { updated: 1 }]]);
     assert.match(matchRows(source, { tables: written, writes }).missing.join(), expected, JSON.stringify(its));
   }
 });
 
 test("the states around a migration's commits tell its columns from the application's", async () => {
   const updateRanges = [{ table: 's.t', fromLsn: 1, toLsn: 2 }];
-  const writers = new Map([['s.t', { isMigrated: true, updated: true, hasOtherUpdates: true, updateRanges } as const]]);
+  const writers = new Map([['s.t', { isMigrated: true, updated: 1, hasOtherUpdates: true, updateRanges } as const]]);
   const source = { tables: table(['a', 'b', 'seen', 'new']), objects: [{ ...added, name: 'new' }], writers };
   const missingIn = async (written: string[], compare = async () => table(['a', 'b'])): Promise<string> => {
     const stepColumns = await readStepColumns(source, compare);
-    const writes = new Map([['s.t', { updated: true } as const]]);
+    const writes = new Map([['s.t', { updated: 1 } as const]]);
     return matchRows({ ...source, stepColumns }, { tables: table(written), writes }).missing.join();
   };
   assert.equal(await missingIn(['a', 'b']), '');

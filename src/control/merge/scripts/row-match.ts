@@ -33,10 +33,13 @@ export interface ScriptChanges {
   readonly writes: RowWriters | undefined;
   /** True if the script was replaced after a part had run. Every write near a schema change then counts as a step. */
   readonly isEdited?: boolean;
+  /** The result of `findPartialSteps`. */
+  readonly partial?: ReadonlyMap<string, string>;
 }
 
 /** Each comparison starts two computes. */
 const COMPARISONS_MAX = 6;
+export const VERBS = ['inserted', 'updated', 'deleted'] as const;
 
 export function matchRows(source: SourceChanges, script: ScriptChanges): UnmatchedRows {
   const found: UnmatchedRows = { unrecorded: [], missing: [], used: [] };
@@ -61,7 +64,7 @@ export function matchRows(source: SourceChanges, script: ScriptChanges): Unmatch
       found.missing.push(`the source's migration has changed rows of ${name}, but the script changes none`);
       continue;
     }
-    const lacking = (['inserted', 'updated', 'deleted'] as const).filter((verb) => writers[verb] && !wrote?.[verb]);
+    const lacking = VERBS.filter((verb) => writers[verb] && !wrote?.[verb]);
     if (lacking.length > 0 && script.writes !== undefined && tool === undefined) {
       found.missing.push(`the source's migration has ${lacking.join(' and ')} rows of ${name}, but the script has not`);
       continue;
@@ -82,7 +85,8 @@ export function matchRows(source: SourceChanges, script: ScriptChanges): Unmatch
     const missed = columnsOf(table).filter((column) => !updated.has(column) && isStep(column));
     if (missed.length > 0) {
       found.missing.push(`the source has updated ${missed.join(', ')} in ${name}: check that the script does so too`);
-    } else if (same === undefined) found.used.push(name);
+    } else if (script.partial?.has(name)) found.missing.push(script.partial.get(name)!);
+    else if (same === undefined) found.used.push(name);
   }
   return found;
 }
@@ -137,7 +141,7 @@ function migrationsIn(table: TableDifference): string[] {
   return column === undefined ? [] : [...new Set(inserted.map((row) => String(row[column])))];
 }
 
-function toolOf(table: TableDifference) {
+export function toolOf(table: TableDifference) {
   const { schema_name: schema, name, key } = table;
   return toolTableOf({ schema, name, key, columns: columnsOf(table).map((column) => ({ name: column })) });
 }
@@ -146,6 +150,6 @@ function columnsOf({ rows }: TableDifference): string[] {
   return [...new Set(rows.flatMap(({ before, after }) => Object.keys(after ?? before ?? {})))];
 }
 
-function nameOf({ schema_name: schema, name }: TableDifference): string {
+export function nameOf({ schema_name: schema, name }: TableDifference): string {
   return `${schema}.${name}`;
 }

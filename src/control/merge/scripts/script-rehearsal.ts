@@ -18,6 +18,7 @@ import { findBase } from '../../diff/merge-base.ts';
 import type { MergeParts } from '../merge-parts.ts';
 import { readRowWriters, readScriptWrites } from '../row-writers.ts';
 import { outsideRoleOf } from './outside-script.ts';
+import { findPartialSteps, type Replayer } from './partial-steps.ts';
 import { findLostState, findUnloggedUse } from './rehearsal-gaps.ts';
 import { historiesIn, matchRows, readStepColumns, type UnmatchedRows } from './row-match.ts';
 import { matchSchemas } from './schema-match.ts';
@@ -79,7 +80,7 @@ export async function rehearse(parts: MergeParts, asked: RehearsalAsked): Promis
       const { number = 0, sqlState = '' } = outcome.failure ?? {};
       if (sqlState in BREAKS && breaks.get(number) !== 'standalone') breaks.set(number, BREAKS[sqlState]!);
       if (JSON.stringify(planSteps(statements, breaks)) !== JSON.stringify(steps)) return undefined;
-      const { notes, unverified = [], ...found } = await judge(parts, asked, requested, copy, outcome);
+      const { notes, unverified = [], ...found } = await judge(parts, asked, requested, { copy, steps }, outcome);
       return {
         report: { ...found, steps, recording: outcome.recording },
         notes: [...notes, ...(asked.isContinued ? outcome.invalidIndexes.map(noteOnInvalid) : [])],
@@ -103,20 +104,54 @@ async function readRequested(parts: MergeParts, { source, branch, job }: Rehears
   for (const { name: database, tables } of rows.databases.filter((each) => each.tables.length > 0)) {
     const writers = await readRowWriters(parts, { source, base, database }, historiesIn(tables));
     const objects = schema.databases.find(({ name }) => name === database)?.objects ?? [];
-    const stepColumns = await readStepColumns({ tables, writers }, async ({ fromLsn, toLsn }) => {
-      const ends = { base: { ...changed, lsn: formatLsn(fromLsn) }, changed: { ...changed, lsn: formatLsn(toLsn) } };
-      return (await readRowDifference(parts, source.project_id, ends, { ...shown, database })).databases[0]!.tables;
-    });
+    const stepColumns = await readStepColumns({ tables, writers }, (range) =>
+      compareRange(parts, source, database, range),
+    );
     databases.push({ database, tables, objects, writers, stepColumns });
   }
   return { lsn, point: changed, schema, databases };
+}
+
+async function compareRange(
+  parts: MergeParts,
+  { id: branchId, project_id: projectId }: BranchRow,
+  database: string,
+  { fromLsn, toLsn }: { readonly fromLsn: Lsn; readonly toLsn: Lsn },
+) {
+  const ends = { base: { branchId, lsn: formatLsn(fromLsn) }, changed: { branchId, lsn: formatLsn(toLsn) } };
+  const shown = { ...COMPARED, shownRows: COMPARED_ROWS, database };
+  return (await readRowDifference(parts, projectId, ends, shown)).databases[0]!.tables;
+}
+
+function replayerOf(
+  parts: MergeParts,
+  { source, job, signal }: RehearsalAsked,
+  steps: readonly ScriptStep[],
+): Replayer {
+  const { context, pastBranches, endpoints } = parts;
+  const { database } = job;
+  const replayOn = async (copy: BranchRow) => {
+    const { failure } = await endpoints.lifecycle.withAwakeCompute(copy, ({ id }) =>
+      context.computeAdmin.rehearseScript(id, { ...job, steps, lockTimeoutMs: DEFAULT_LOCK_TIMEOUT_MS }, signal),
+    );
+    const { points, range } = await writtenPartOf(parts, copy, database);
+    const writes = failure === undefined ? await readScriptWrites(parts, range) : undefined;
+    if (writes === undefined) throw new Error('the script does not run on the source');
+    const shown = { ...COMPARED, shownRows: COMPARED_ROWS, database, signal };
+    return { writes, tables: (await readRowDifference(parts, copy.project_id, points, shown)).databases[0]!.tables };
+  };
+  return {
+    compare: (range) => compareRange(parts, source, database, range),
+    replay: ({ fromLsn }) =>
+      pastBranches.use(source.project_id, { branchId: source.id, lsn: formatLsn(fromLsn), isWritten: true }, replayOn),
+  };
 }
 
 async function judge(
   parts: MergeParts,
   asked: RehearsalAsked,
   requested: Requested,
-  copy: BranchRow,
+  { copy, steps }: { readonly copy: BranchRow; readonly steps: readonly ScriptStep[] },
   { failure, unloggedTables = [] }: RehearsedScript,
 ): Promise<Pick<ScriptRehearsal, 'problems' | 'schema' | 'rows'> & { notes: string[]; unverified?: string[] }> {
   const { job, branch, isContinued, isEdited, skippedCount } = asked;
@@ -129,10 +164,18 @@ async function judge(
   const { made, remaining, rows, writes } = result;
   const { statements, role } = job;
   const objects = matchSchemas({ requested: requested.schema.databases, made, remaining, isContinued, statements });
+  const tablesIn = (database: string) => rows.databases.find(({ name }) => name === database)?.tables ?? [];
+  const migrated = requested.databases.find(({ database }) => database === job.database);
+  const canReplay = migrated !== undefined && writes !== undefined && !isContinued && objects.problems.length === 0;
+  const partial = canReplay
+    ? await findPartialSteps(migrated, { writes, tables: tablesIn(job.database) }, replayerOf(parts, asked, steps))
+    : undefined;
+  asked.signal.throwIfAborted();
   const matches = requested.databases.map((source) =>
     matchRows(source, {
-      tables: rows.databases.find(({ name }) => name === source.database)?.tables ?? [],
+      tables: tablesIn(source.database),
       writes: source.database === job.database ? writes : undefined,
+      partial: source === migrated ? partial : undefined,
       isEdited,
     }),
   );
@@ -185,17 +228,24 @@ function withFirstRows(difference: RowDifference, count: number): RowDifference 
   return { ...difference, databases };
 }
 
-async function readResult(parts: MergeParts, asked: RehearsalAsked, source: PointOfBranch, copy: BranchRow) {
-  const { storage, merger } = parts.context;
-  const { project_id: projectId, id: branchId } = copy;
+/** Returns the states of a copy before and after the script, and the WAL between them. */
+async function writtenPartOf({ context: { storage } }: MergeParts, copy: BranchRow, database: string) {
+  const { id: branchId } = copy;
   // `isWritten` keeps these states out of the cache, so that they do not outlive the copy.
   const at = (timelineId: string, lsn: Lsn) =>
     ({ branchId, timelineId, lsn: formatLsn(lsn), isWritten: true }) as const;
   const base = at(copy.ancestor_timeline_id, copy.ancestor_lsn);
   const toLsn = await storage.headLsn(copy.timeline_id);
   const changed = at(copy.timeline_id, toLsn);
-  const range = { timelineId: copy.timeline_id, fromLsn: copy.ancestor_lsn, toLsn, database: asked.job.database };
-  return withComparedBranches(parts, projectId, { base, changed }, async (compared) => {
+  const range = { timelineId: copy.timeline_id, fromLsn: copy.ancestor_lsn, toLsn, database };
+  return { points: { base, changed }, range };
+}
+
+async function readResult(parts: MergeParts, asked: RehearsalAsked, source: PointOfBranch, copy: BranchRow) {
+  const { merger } = parts.context;
+  const { project_id: projectId } = copy;
+  const { points, range } = await writtenPartOf(parts, copy, asked.job.database);
+  return withComparedBranches(parts, projectId, points, async (compared) => {
     const { baseEndpointId: before, theirEndpointId: after } = compared.sides;
     const { shownRows, signal } = asked;
     return {
