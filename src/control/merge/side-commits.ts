@@ -19,7 +19,8 @@ interface Since {
 /** Reads each side once, so that a merge does not wait under its locks for what its rehearsal has read. */
 export function commitReader(parts: HistorySource, pair: MergedPair, since: Since): RowMerge['readCommits'] & {} {
   const read: Partial<Record<MergeSide, Promise<SideCommits>>> = {};
-  const baseTimelineId = since.base.timelineId ?? pair.source.timeline_id;
+  const owner = since.base.branchId === pair.branch.id ? pair.branch : pair.source;
+  const baseTimelineId = since.base.timelineId ?? owner.timeline_id;
   return (side, histories) =>
     (read[side] ??= readCommits(
       parts,
@@ -50,9 +51,9 @@ async function readCommits(
   const merges = metadata.all(db.selectFrom('merge_commits').selectAll().where('timeline_id', 'in', timelineIds));
   const merged = new Set(merges.map((each) => `${each.timeline_id} ${each.lsn}`));
   return {
-    commits: commits.toReversed().map(({ xid, tables, schemaChanges, source, ...commit }) => {
-      const isMixed = source !== undefined || merged.has(`${commit.timelineId} ${commit.lsn}`);
-      return { xid, tables, schemaChanges, isMixed };
+    commits: commits.toReversed().map(({ xid, timeUs, tables, schemaChanges, source, ...commit }) => {
+      const byMerge = merged.has(`${commit.timelineId} ${commit.lsn}`) ? 'merge' : undefined;
+      return { xid, timeUs, tables, schemaChanges, madeBy: source === undefined ? byMerge : 'follower' };
     }),
     isComplete: commonLsn >= firstLsn && !isCutOff && all.incomplete.length === 0 && !commits.some(lacksTables),
   };

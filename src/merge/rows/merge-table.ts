@@ -26,6 +26,8 @@ import { MissingColumns } from './altered/missing-columns.ts';
 import { AmbiguousChanges } from './ambiguous-changes.ts';
 import { EqualChanges, type EqualConflict } from './equal-changes.ts';
 import type { RecordedMigrations } from './altered/recorded-migrations.ts';
+import { toolTableOf } from './migration-tools.ts';
+import { RepeatedSteps } from './altered/repeated-steps.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import type { WrittenRow, WrittenTable } from './constraints.ts';
 import { KeylessDeletes } from './keyless-deletes.ts';
@@ -200,6 +202,7 @@ export class TableMerge {
   readonly #ambiguous: AmbiguousChanges | undefined;
   readonly #equal: EqualChanges | undefined;
   readonly #backfills: Backfills;
+  readonly #repeated: RepeatedSteps | undefined;
   /**
    * Runs statements with the search path of the table's owner. It is needed for statements that can call user-defined
    * functions.
@@ -246,6 +249,7 @@ export class TableMerge {
       this.#ambiguous = new AmbiguousChanges(sides, pair, this.#keyed, compared);
       if (!options.countsEqualOnce) this.#equal = new EqualChanges(sides, pair, this.#keyed, compared, options);
     }
+    if (toolTableOf(target) === undefined) this.#repeated = new RepeatedSteps(pair, options.migrations);
     this.#backfills = new Backfills(sides, pair, target, compared);
     this.#missing = new MissingColumns(sides.base, pair, target);
     this.counts = { schema: target.schema, name: target.name, inserted: 0, updated: 0, deleted: 0 };
@@ -273,7 +277,7 @@ export class TableMerge {
     const changes = this.#backfills.withDefaults(given);
     if (this.#keyAt.length === 0) return this.#applyWhole(changes);
     this.#ambiguous?.seeChanges(changes);
-    const left = await this.#updateUntouched(changes);
+    const left = this.#repeated?.needsRows === true ? changes : await this.#updateUntouched(changes);
     for (let at = 0; at < left.length; at += BATCH_ROWS) await this.#applyBatch(left.slice(at, at + BATCH_ROWS));
   }
 
@@ -288,6 +292,7 @@ export class TableMerge {
    */
   async finish(): Promise<void> {
     this.#missing.report(this.#conflicts);
+    this.#repeated?.report(this.#conflicts);
     await this.#deleteWhole();
     this.#skipRemoved();
     this.#refuseBothVersions();
@@ -426,6 +431,7 @@ export class TableMerge {
       }
       this.#ambiguous?.seeRow(change, ours);
       this.#backfills.seeRow(change, ours);
+      this.#repeated?.seeRow(change, ours);
       if (conflicts.length > 0) this.#holdBack(change);
       if (conflicts.length > 0 || action.kind === 'none') continue;
       if (action.kind === 'insert') {

@@ -70,6 +70,22 @@ export function recordsMigrations(tool: ToolTable | undefined): boolean {
   return tool?.migration !== undefined || tool?.isCurrentVersion === true;
 }
 
+const HISTORY_NAME =
+  /migrations?(?:_?(?:history|log|versions))?$|(?:db|schema)_?versions?$|sequelizemeta|databasechangelog$/i;
+const MIGRATION_COLUMN = /^(?:version(?:_id)?|migration_?(?:id|name)?|(?:file|script)?_?name)$/i;
+
+export type History = Pick<ToolTable, 'identity' | 'recordedAfter'> & { readonly columns: readonly string[] };
+
+/** Describes a table that records migrations. That of another tool is recognized by its name, and merged as usual. */
+export function historyOf(table: Table): History | undefined {
+  const tool = toolTableOf(table);
+  if (tool !== undefined) return recordsMigrations(tool) ? tool : undefined;
+  const columns = table.columns.flatMap(({ name, bareType }) =>
+    MIGRATION_COLUMN.test(name) || (name === 'id' && /^(?:text|character)/.test(bareType)) ? name : [],
+  );
+  return HISTORY_NAME.test(table.name) && columns.length > 0 ? { columns, identity: by(...columns) } : undefined;
+}
+
 function by(...columns: readonly string[]): ToolTable['identity'] {
   return (row) => columns.map((name) => row[name]!);
 }

@@ -21,7 +21,9 @@ export interface MergeScope extends Pick<Scope, 'hasCatalogChanges'> {
 /** The default names of the tables that record migrations. They are in scope, so that the target's are found. */
 const HISTORY_NAMES = [
   ...['django_migrations', 'schema_migrations', '_prisma_migrations', '__drizzle_migrations'],
-  ...['knex_migrations', 'flyway_schema_history', 'alembic_version'],
+  ...['knex_migrations', 'flyway_schema_history', 'alembic_version', 'goose_db_version', 'SequelizeMeta'],
+  ...['migrations', 'databasechangelog', '__EFMigrationsHistory', '_sqlx_migrations', '__diesel_schema_migrations'],
+  ...['kysely_migration', 'pgmigrations', 'mikro_orm_migrations', 'doctrine_migration_versions', 'schema_version'],
 ];
 const NAMED_CATALOGS = [
   'pg_namespace',

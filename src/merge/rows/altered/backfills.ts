@@ -167,7 +167,7 @@ export function missedBackfill(side: MergeSide, table: Pick<Table, 'schema' | 'n
   const [filling, other] = side === 'theirs' ? ['source', 'target'] : ['target', 'source'];
   const fill =
     column === undefined
-      ? `a migration of the ${filling} branch updated this table`
+      ? `a migration of the ${filling} branch changed this table`
       : `the ${filling} branch filled this column`;
   return {
     ...{ schema: table.schema, table: table.name, ...(column !== undefined && { column }) },

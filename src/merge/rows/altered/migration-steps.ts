@@ -7,16 +7,24 @@
 import { COMMIT_ITEMS_MAX } from '../../../api/history/commits.ts';
 import type { SideCommit } from '../../../api/history/side-commits.ts';
 
+/** A longer time between two commits separates two activities. */
+const PAUSE_US = 2_000_000;
+const BATCH_ROWS_MIN = 100;
+
 /** Whether the merge base has a migration, or both sides have run it since, or only this side. */
 export type Recorded = 'old' | 'shared' | 'own';
 
 export interface Step {
   readonly of: Recorded;
   /**
-   * A `certain` step records the migration or changes the schema. A `likely` one lies between a schema change and the
-   * record. A `possible` one may as well be the application's.
+   * - `certain`: it records the migration or changes the schema.
+   * - `likely`: it is a merge that brought the record, or it writes several rows where a step is expected.
+   * - `batch`: it is a step if all batches together update most rows of a table.
+   * - `between`: it follows a schema change, so it is a step if it fills a new column. Otherwise it is like `near`.
+   * - `near`: it is a step if it alone updates most rows of a table.
+   * - `possible`: nothing tells it from the application's commits.
    */
-  readonly is: 'certain' | 'likely' | 'possible';
+  readonly is: 'certain' | 'likely' | 'batch' | 'between' | 'near' | 'possible';
 }
 
 /** What one commit has done to one table. */
@@ -28,6 +36,7 @@ export interface TableWrite {
   readonly isAltered: boolean;
   readonly inserted: number;
   readonly updated: number;
+  readonly deleted: number;
   readonly changesOldRows: boolean;
 }
 
@@ -67,6 +76,7 @@ export function writesByTable(commits: readonly SideCommit[], records: Records):
         isAltered: isAnyOmitted || altered.has(name),
         inserted,
         updated,
+        deleted,
         changesOldRows,
       });
     }
@@ -83,7 +93,6 @@ export function isMadeByShared(
   xmin: number,
   change: 'insert' | 'update' | 'new column',
 ): boolean {
-  const isShared = ({ step }: TableWrite): boolean => step?.of === 'shared' && step.is === 'certain';
   const exact = writes.findLastIndex(({ xid }) => xid === xmin);
   const last = exact >= 0 ? exact : writes.findLastIndex(({ xid }) => ((xmin - xid) | 0) > 0);
   if (last < 0 || !isShared(writes[last]!)) return false;
@@ -93,28 +102,65 @@ export function isMadeByShared(
   return writes.slice(0, last).every((write) => isShared(write) || isHarmless(write));
 }
 
-function stepsOf(commits: readonly SideCommit[], { histories, xids }: Records): Map<SideCommit, Step> {
+export function isShared({ step }: TableWrite): boolean {
+  return step?.of === 'shared' && step.is === 'certain';
+}
+
+function stepsOf(commits: readonly SideCommit[], records: Records): Map<SideCommit, Step> {
+  const { histories, xids } = records;
   const steps = new Map<SideCommit, Step>();
-  let of: Recorded = 'own';
-  /** The commits between this one and the next record, if that has a transaction of its own. */
-  let between: SideCommit[] | undefined;
-  for (const commit of commits.toReversed()) {
+  let since: SideCommit[] = [];
+  let isOpen = false;
+  for (const commit of commits) {
     const record = commit.tables.find(({ schema, name }) => histories.includes(`${schema}.${name}`));
-    const changesSchema = commit.schemaChanges.some(
-      ({ action, kind, name }) => action !== 'truncate' && kind !== 'materialized view' && !histories.includes(name),
-    );
-    of = xids.get(commit.xid) ?? (record === undefined ? of : nextAfter(commit.xid, xids));
-    if (record === undefined && between === undefined && !xids.has(commit.xid)) continue;
-    const isCertain = !commit.isMixed && (record !== undefined || changesSchema || xids.has(commit.xid));
-    steps.set(commit, { of, is: isCertain ? 'certain' : 'possible' });
-    if (record !== undefined) {
-      // Prisma inserts its row before the migration, and updates it afterwards.
-      const isOpening = record.name === '_prisma_migrations' && record.updated === 0;
-      between = !changesSchema && commit.tables.length === 1 && !isOpening ? [] : undefined;
-    } else if (isCertain) for (const later of between?.splice(0) ?? []) steps.set(later, { of, is: 'likely' });
-    else if (!commit.isMixed) between?.push(commit);
+    if (record === undefined) {
+      since.push(commit);
+      continue;
+    }
+    const of = xids.get(commit.xid) ?? nextAfter(commit.xid, xids);
+    steps.set(commit, {
+      of,
+      is: ({ self: 'certain', merge: 'likely', follower: 'near' } as const)[commit.madeBy ?? 'self'],
+    });
+    // Prisma inserts its row before the migration, and updates it afterwards.
+    const opens = record.name === '_prisma_migrations' && record.updated === 0;
+    const isAlone = commit.tables.length === 1 && definitionsOf(commit, records).length === 0;
+    if (isAlone && !opens && commit.madeBy !== 'merge')
+      for (const [each, is] of judge(since, commit, isOpen, records)) steps.set(each, { of, is });
+    [since, isOpen] = [[], opens];
   }
   return steps;
+}
+
+/** Judges the commits before a record that has its own transaction. With `isOpen`, the tool has marked their start. */
+function judge(since: readonly SideCommit[], record: SideCommit, isOpen: boolean, records: Records) {
+  const definitions = since.map((commit) => (commit.madeBy === undefined ? definitionsOf(commit, records) : []));
+  const first = definitions.findIndex(({ length }) => length > 0);
+  // An index needs no data step, and the application goes on writing during its build.
+  const firstAltering = definitions.findIndex((changes) => changes.some(({ kind }) => kind !== 'index'));
+  let nearFrom = first < 0 ? since.length : first;
+  while (nearFrom > 0 && (since[nearFrom] ?? record).timeUs - since[nearFrom - 1]!.timeUs <= PAUSE_US) nearFrom--;
+  // A migration without a schema change may update one table row by row.
+  const lastTable = since.at(-1)?.tables[0]?.name;
+  const runFrom = 1 + since.findLastIndex(({ tables }) => tables.length !== 1 || tables[0]!.name !== lastTable);
+  return since.map((commit, at): [SideCommit, Step['is']] => {
+    const { tables, madeBy, xid } = commit;
+    const [isNear, isBetween] = [at >= nearFrom, firstAltering >= 0 && at > firstAltering];
+    if (madeBy !== undefined) return [commit, isNear ? 'near' : 'possible'];
+    if (definitions[at]!.length > 0 || (first < 0 && records.xids.has(xid))) return [commit, 'certain'];
+    const isExpected = isBetween || (first < 0 && (isOpen || (isNear && at === since.length - 1)));
+    const isSetBased = tables.length === 1 && tables[0]!.inserted + tables[0]!.updated + tables[0]!.deleted > 1;
+    if (isExpected && isSetBased) return [commit, 'likely'];
+    const isInRun = first < 0 && isNear && at >= runFrom;
+    if (isInRun || tables.some(({ updated }) => updated >= BATCH_ROWS_MIN)) return [commit, 'batch'];
+    return [commit, isBetween ? 'between' : isNear ? 'near' : 'possible'];
+  });
+}
+
+function definitionsOf({ schemaChanges }: SideCommit, { histories }: Records): SideCommit['schemaChanges'] {
+  return schemaChanges.filter(
+    ({ action, kind, name }) => action !== 'truncate' && kind !== 'materialized view' && !histories.includes(name),
+  );
 }
 
 /** Finds a record that a subtransaction of `xid` has written. An overwritten record counts as the next one. */

@@ -1,43 +1,40 @@
 /**
  * Finds the recorded migrations of one side that have missed the other side's writes. The merge does not know which
- * rows and cells a statement has read. So if a migration has updated a table, or has copied from it into a table that
- * references it, then every insert and update that the other side has made there is in doubt.
+ * rows and cells a statement has read. So if a migration has changed rows of a table, or has copied from it into a
+ * table that references it, then every insert and update that the other side has made there is in doubt. So are the
+ * writes to the linked tables that the migration may have read.
  *
  * The exception is a constant that has filled a new column, or has replaced every NULL. It misses only the rows that
  * lack it. backfills.ts finds those of a new column.
  */
-import type { Cells, MergeSide, RowChange } from '../../../api/row-comparison.ts';
+import type { Cells, MergeSide, RowChange, RowMerge } from '../../../api/row-comparison.ts';
 import { quoteName } from '../../../postgres/sql-text.ts';
 import type { Conflicts } from '../../core/conflicts.ts';
 import type { MergedSides } from '../../core/open-merge.ts';
-import { readCells, readJson, type Table } from '../../core/tables.ts';
+import { readCells, readNamed, type Table } from '../../core/tables.ts';
 import type { MergeRole } from '../../core/user-privileges.ts';
 import { compareRows } from '../../diff/compare-rows.ts';
 import { pairTables, type TablePair, WHOLE } from '../../diff/table-pairs.ts';
 import { columnKey } from '../../schema/merge-schema.ts';
-import type { TableWrite } from './migration-steps.ts';
+import { isShared, type TableWrite } from './migration-steps.ts';
 import { nameOf, type RecordedMigrations } from './recorded-migrations.ts';
 import { countOf, missedBackfill } from './backfills.ts';
+import { type Link, readLinks } from './table-links.ts';
 
 /** The number of changes that show which columns a migration has filled. */
 const SAMPLED_CHANGES = 20_000;
 
-const FOREIGN_KEYS = `SELECT json_build_object('schema', nspname, 'name', relname, 'referenced', confrelid::int8,
-    'columns', ARRAY(SELECT attname FROM pg_attribute WHERE attrelid = conrelid AND attnum = ANY (conkey)))::text
-  FROM pg_constraint JOIN pg_class c ON c.oid = conrelid JOIN pg_namespace n ON n.oid = relnamespace
-  WHERE contype = 'f' AND confrelid <> conrelid AND conparentid = 0`;
-const RELATION = `SELECT FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace WHERE nspname = $1 AND relname = $2`;
+const PARTLY_REVERTED = {
+  problem: 'a migration would be reverted, but not in the rows that were written after it',
+  advice: "run the migration's down step instead, or resolve with theirs and convert those rows afterwards",
+};
 
 interface Context {
   readonly sides: MergedSides;
+  readonly merge: RowMerge;
   readonly conflicts: Conflicts;
   readonly role: MergeRole | undefined;
   readonly newColumns: ReadonlySet<string>;
-}
-
-interface ForeignKey extends Pick<Table, 'schema' | 'name'> {
-  readonly referenced: number;
-  readonly columns: readonly string[];
 }
 
 /** The updates of one column. */
@@ -60,7 +57,7 @@ interface Version {
 export class MissedRows {
   readonly #context: Context;
   readonly #migrations: RecordedMigrations;
-  readonly #foreignKeys: Partial<Record<MergeSide, ForeignKey[]>> = {};
+  readonly #links: Partial<Record<MergeSide, Link[]>> = {};
 
   constructor(context: Context, migrations: RecordedMigrations) {
     this.#context = context;
@@ -70,46 +67,95 @@ export class MissedRows {
   /** Checks the migrations of `side` against a table of the merge base. Call it before the merge writes rows. */
   async check(side: MergeSide, pair: TablePair, target: Table): Promise<void> {
     const isChanged = pair.before.parts.length + pair.after.parts.length > 0;
-    if (!this.#migrations.has(side, 'own') || (side === 'ours' && !isChanged)) return;
-    const { conflicts, role } = this.#context;
+    if (!this.#migrations.has(side, 'own') && !this.#isReverted(side)) return;
+    const { conflicts, role, sides } = this.#context;
+    const links = (this.#links[side] ??= await readLinks(sides[side]));
+    const linked = this.#writtenLinks(side, target, links);
+    if (side === 'ours' && !isChanged && linked.length === 0) return;
     const theirs = { side: 'theirs', table: pair.afterTable, pair } as const;
     const ours = { side: 'ours', table: target, pair: this.#pairOfTarget(pair.beforeTable!, target) } as const;
     const [migrated, other] = side === 'theirs' ? [theirs, ours] : [ours, theirs];
-    const copies = await this.#copiesOf(migrated);
+    const copies = await this.#copiesOf(migrated, links);
     await role?.actAsOwnerOf(target);
-    const fills = isChanged ? await this.#fillsOf(migrated) : [];
+    const fills = isChanged || side === 'ours' ? await this.#fillsOf(migrated) : [];
     if (copies.length + fills.length === 0) return;
+    const [filling, writing] = side === 'theirs' ? ['source', 'target'] : ['target', 'source'];
+    const missing = (name: string): string =>
+      `without the rows that the ${writing} branch has since written to ${name}`;
+    for (const { name, isChild } of linked) {
+      if (!fills.some((fill) => mayHaveRead(fill, isChild))) continue;
+      const problem = `a migration of the ${filling} branch changed this table ${missing(name)}`;
+      conflicts.doubt({ ...missedBackfill(side, target), problem });
+    }
     const nullable = fills.flatMap((fill) => (fill?.isConstant === true ? fill.name : []));
     const withNulls = await this.#writtenNulls(other, nullable);
     if (withNulls === undefined) return;
-    const [filling, writing] = side === 'theirs' ? ['source', 'target'] : ['target', 'source'];
     for (const fill of fills) {
       if (fill?.isConstant !== true || withNulls.has(fill.name))
-        conflicts.doubt(missedBackfill(side, target, fill?.name));
+        conflicts.doubt({
+          ...missedBackfill(side, target, fill?.name),
+          ...(this.#isReverted(side) && PARTLY_REVERTED),
+        });
     }
     for (const copy of copies) {
-      const rows = `the rows that the ${writing} branch has since written to ${nameOf(target)}`;
-      conflicts.doubt({
-        ...missedBackfill(side, copy),
-        problem: `a migration of the ${filling} branch filled this table without ${rows}`,
-      });
+      const problem = `a migration of the ${filling} branch filled this table ${missing(nameOf(target))}`;
+      conflicts.doubt({ ...missedBackfill(side, copy), problem });
     }
   }
 
-  /** Returns the columns that migrations have updated. An undefined entry stands for columns that are unknown. */
+  /** Checks the target's migrations of the tables that are linked to `inScope`, but outside the merge's scope. */
+  async checkOutside(inScope: readonly Table[]): Promise<void> {
+    const { sides, role } = this.#context;
+    if (!this.#migrations.has('ours', 'own')) return;
+    const { tables } = this.#migrations.writesOf('ours');
+    const names = new Set(inScope.map(nameOf));
+    const outside = (this.#links.ours ?? []).flatMap((link) => {
+      const ends = [link, link.referenced].filter((each) => !names.has(nameOf(each)));
+      return ends.length === 1 && tables.get(nameOf(ends[0]!))?.some(isOwnStep) === true ? ends : [];
+    });
+    if (outside.length === 0) return;
+    await role?.actAsMergeRole();
+    const { pairs } = pairTables(await readNamed(sides.base, outside), await readNamed(sides.ours, outside), WHOLE);
+    for (const pair of pairs.filter(({ beforeTable }) => beforeTable !== undefined)) {
+      const unchanged = { ...pair, before: { ...pair.before, parts: [] }, after: { ...pair.after, parts: [] } };
+      await this.check('ours', unchanged, pair.afterTable);
+    }
+  }
+
+  #isReverted(side: MergeSide): boolean {
+    return side === 'theirs' && this.#migrations.isReverted;
+  }
+
+  /** Returns the referencing tables that the other side has written, and the referenced ones that it has updated. */
+  #writtenLinks(side: MergeSide, table: Table, links: readonly Link[]): { name: string; isChild: boolean }[] {
+    const { isUndo, pick } = this.#context.merge;
+    if (isUndo === true || pick !== undefined) return [];
+    const { tables, isComplete } = this.#migrations.writesOf(side === 'theirs' ? 'ours' : 'theirs');
+    return links.flatMap((link) => {
+      const isChild = nameOf(link.referenced) === nameOf(table);
+      if (!isChild && nameOf(link) !== nameOf(table)) return [];
+      const name = nameOf(isChild ? link : link.referenced);
+      const isWritten = tables.get(name)?.some((write) => !isShared(write) && (isChild || write.updated > 0));
+      return isWritten === true || !isComplete ? { name, isChild } : [];
+    });
+  }
+
+  /** Returns the columns that migrations have updated. An undefined entry stands for deletions or unknown columns. */
   async #fillsOf({ side, table, pair }: Version): Promise<(Fill | undefined)[]> {
     const { sides } = this.#context;
     const { tables, isComplete } = this.#migrations.writesOf(side);
+    const isReverted = this.#isReverted(side);
     const writes = tables.get(nameOf(table));
     const updates = writes?.filter(({ updated }) => updated > 0) ?? [];
-    const isUpdated = updates.some(isOwnStep);
-    if (!isUpdated) {
-      // Writes that may be the application's count only if they cover most rows.
-      const count = updates.reduce((sum, { step, updated }) => sum + (step?.of === 'own' ? updated : 0), 0);
-      const isKnown = isComplete && writes !== undefined;
-      if (!(await this.#isMost(count, pair)) && (isKnown || !(await this.#migrations.hasWrittenMost(side, table))))
-        return [];
-    }
+    const isUpdated = isReverted || updates.some(isOwnStep);
+    const isPurged = writes?.some((write) => write.deleted > 0 && isOwnStep(write)) === true;
+    const fillsNew = updates.some(({ step, isAltered }) => isAltered && step?.of === 'own' && step.is === 'between');
+    const isKnown = isComplete && writes !== undefined;
+    const mayFillMost =
+      isUpdated ||
+      (await this.#isMost(bulkCountOf(updates), pair)) ||
+      (!isKnown && (await this.#migrations.hasWrittenMost(side, table)));
+    if (!mayFillMost && !isPurged && !fillsNew) return [];
     const { columns, key } = pair.table;
     const fills = columns.map((name): Fill => ({ name, isNew: !isOld(pair, name), count: 0, isConstant: true }));
     let [changeCount, deletedCount] = [0, 0];
@@ -122,34 +168,32 @@ export class MissedRows {
       if ((changeCount += changes.length) >= SAMPLED_CHANGES) break;
     }
     // Without a key, an update appears as a delete and an insert.
-    if (key.length === 0) return deletedCount > 0 ? [undefined] : [];
+    if (key.length === 0) return deletedCount > 0 && (!isReverted || changeCount > deletedCount) ? [undefined] : [];
     const limit = changeCount >= SAMPLED_CHANGES ? changeCount : 2 * changeCount + 1;
     const keptCount = (await countOf(sides.base, pair.beforeTable!, 'true', limit)) - deletedCount;
-    const changed = fills.filter(({ count }) => count > 0);
-    const isOnlyWriter = isComplete && updates.every(isOwnStep);
+    // A column that an undo brings back is checked in restored-columns.ts.
+    const changed = fills.filter(({ count, isNew }) => count > 0 && !(isReverted && isNew));
+    const isOnlyWriter = isReverted || (isComplete && updates.every(isOwnStep));
     const filled = changed.filter(
-      ({ count, isNew }) => 2 * count > keptCount || (isUpdated && (isNew || isOnlyWriter)),
+      ({ count, isNew }) =>
+        (mayFillMost && 2 * count > keptCount) || (isNew ? isUpdated || fillsNew : isUpdated && isOnlyWriter),
     );
-    if (filled.length === 0) return isUpdated && changed.length > 0 ? [undefined] : [];
+    const isUnknown = (isPurged && deletedCount > 0) || (filled.length === 0 && isUpdated && changed.length > 0);
     for (const fill of filled.filter(({ isConstant }) => isConstant)) {
       fill.isConstant = fill.isNew
         ? fill.count >= keptCount
         : (await countOf(sides[side], table, `${quoteName(fill.name)} IS NULL`, 1)) === 0;
     }
-    return filled.filter(({ isNew, isConstant }) => !isNew || !isConstant);
+    return [...filled.filter(({ isNew, isConstant }) => !isNew || !isConstant), ...(isUnknown ? [undefined] : [])];
   }
 
   /** Returns the tables that migrations may have filled from this one. */
-  async #copiesOf({ side, table, pair }: Version): Promise<ForeignKey[]> {
+  async #copiesOf({ side, table }: Version, links: readonly Link[]): Promise<Link[]> {
     const { sides, role } = this.#context;
     const { tables } = this.#migrations.writesOf(side);
-    const copies: ForeignKey[] = [];
-    for (const key of (this.#foreignKeys[side] ??= await readJson<ForeignKey>(sides[side], FOREIGN_KEYS))) {
-      const steps = key.referenced === table.oid ? (tables.get(nameOf(key))?.filter(isOwnStep) ?? []) : [];
-      const count = steps.reduce((sum, { inserted }) => sum + inserted, 0);
-      if (count === 0) continue;
-      const isNew = (await readCells(sides.base, RELATION, [key.schema, key.name])).length === 0;
-      if (!isNew && !(await this.#isMost(count, pair))) continue;
+    const copies: Link[] = [];
+    for (const key of links.filter(({ referenced }) => nameOf(referenced) === nameOf(table))) {
+      if (tables.get(nameOf(key))?.some((write) => write.inserted > 0 && isOwnStep(write)) !== true) continue;
       if (side === 'ours') await role?.actAsOwnerOf(key);
       const isSet = key.columns.map((name) => `${quoteName(name)} IS NOT NULL`).join(' AND ');
       const text = `SELECT FROM ${quoteName(key.schema, key.name)} WHERE ${isSet} LIMIT 1`;
@@ -207,10 +251,26 @@ function see(fill: Fill, before: Cells[number], after: Cells[number]): void {
   fill.isConstant &&= fill.value === after && (fill.isNew || before === null);
 }
 
+/** A new column may be computed from any linked table. A count or a deletion may depend on the referencing rows. */
+function mayHaveRead(fill: Fill | undefined, isChild: boolean): boolean {
+  if (fill === undefined) return isChild;
+  return !fill.isConstant && (fill.isNew || (isChild && /^-?\d+(?:\.\d+)?$/.test(fill.value ?? '')));
+}
+
+/** Counts the rows of the largest update that may be a migration's. Its batches count as one. */
+function bulkCountOf(updates: readonly TableWrite[]): number {
+  let [largest, batched] = [0, 0];
+  for (const { step, updated } of updates) {
+    if (step?.of !== 'own' || step.is === 'possible') continue;
+    largest = Math.max(largest, step.is === 'batch' ? (batched += updated) : updated);
+  }
+  return largest > 1 ? largest : 0;
+}
+
 function isOld({ beforeTable }: TablePair, column: string): boolean {
   return beforeTable!.columns.some(({ name }) => name === column);
 }
 
 function isOwnStep({ step }: TableWrite): boolean {
-  return step?.of === 'own' && step.is !== 'possible';
+  return step?.of === 'own' && (step.is === 'certain' || step.is === 'likely');
 }

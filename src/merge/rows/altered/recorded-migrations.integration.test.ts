@@ -34,6 +34,15 @@ const UPDATE = "UPDATE t SET a = 'z' WHERE id = 4";
 const COPY = 'CREATE TABLE c (id int PRIMARY KEY REFERENCES t, a text); INSERT INTO c SELECT id, a FROM t';
 /** Marks the commit of a merge. */
 const MIXED = '/* mixed */';
+const FOLLOWED = '/* followed */';
+/** Marks a commit that follows a pause. */
+const LATER = '/* later */';
+const INDEX = 'CREATE INDEX ON t (n)';
+const FEW = `${CONVERT} WHERE id > 3`;
+const ROW_BY_ROW = [1, 2, 3, 4].map((id) => `${CONVERT} WHERE id = ${id}`);
+const FAMILY = `${TABLE}; CREATE TABLE c (id int PRIMARY KEY, parent int REFERENCES t); INSERT INTO c VALUES (1, 1)`;
+const CHILD = 'INSERT INTO c VALUES (2, 2)';
+const FLAG = "UPDATE t SET a = 'on'";
 
 const recorded = (sql: string): string => `${sql}; ${RECORD}`;
 const nested = (sql: string): string => `SAVEPOINT s; ${sql}; RELEASE s`;
@@ -174,7 +183,58 @@ const CASES: Readonly<Record<string, Case>> = {
   ),
   ...bothWays("the application's updates are no backfill", [CONVERT, recorded('ALTER TABLE t ADD c int')], INSERT),
   ...bothWays('a few updates before a lone record are no backfill', [SELL, 'CREATE INDEX ON t (n)', RECORD], INSERT),
-  ...bothWays('a few updates in a merge with a record are no backfill', [MIXED + recorded(SELL)], INSERT),
+  ...bothWays('a merged conversion misses a new row', [MIXED + recorded(FEW)], INSERT, 'unproven t.n'),
+  ...bothWays("a follower's few updates beside a record are no backfill", [FOLLOWED + recorded(FEW)], INSERT),
+  ...bothWays('traffic during an index build is no backfill', [INDEX, ...ROW_BY_ROW, FEW, RECORD], INSERT),
+  ...bothWays('traffic after a schema change is no backfill', ['ALTER TABLE t ADD c int', SELL, RECORD], INSERT),
+  ...bothWays('traffic before a migration is no backfill', [...ROW_BY_ROW, CONVERT, LATER + INDEX, RECORD], INSERT),
+  ...bothWays('a conversion row by row misses a new row', [...ROW_BY_ROW, RECORD], INSERT, 'unproven t.n'),
+  ...bothWays('a conversion of a few rows before its record misses a new row', [FEW, RECORD], INSERT, 'unproven t.n'),
+  ...bothWays(
+    "another tool's conversion misses a new row",
+    [`${FEW}; INSERT INTO goose_db_version VALUES (1, 2)`],
+    INSERT,
+    'unproven t.n',
+    `${TABLE}; CREATE TABLE goose_db_version (id int PRIMARY KEY, version_id bigint)`,
+  ),
+  ...bothWays(
+    'a counter misses a new child',
+    [recorded('ALTER TABLE t ADD k int; UPDATE t SET k = (SELECT count(*) FROM c WHERE parent = t.id)')],
+    CHILD,
+    'unproven t',
+    FAMILY,
+  ),
+  ...bothWays('a change of text misses no child', [recorded('UPDATE t SET a = upper(a)')], CHILD, '', FAMILY),
+  ...bothWays(
+    'a purge misses a new child without a foreign key',
+    [recorded('DELETE FROM t WHERE id NOT IN (SELECT t_id FROM c)')],
+    CHILD,
+    'unproven t',
+    FAMILY.replace('parent int REFERENCES t', 't_id int'),
+  ),
+  ...bothWays('a purge misses a new row', [recorded("DELETE FROM t WHERE a = 'y'")], INSERT, 'unproven t'),
+  ...bothWays(
+    'a copy of a few rows into an old table misses a new row',
+    [recorded(CHILD)],
+    INSERT,
+    'unproven c',
+    FAMILY,
+  ),
+  'a shared migration is not repeated over a later write': {
+    theirs: [recorded(FLAG)],
+    ours: [recorded(FLAG), "UPDATE t SET a = 'x' WHERE id = 1"],
+    asked: 'unproven t.a',
+  },
+  'a shared seed is not repeated after its deletion': {
+    theirs: [recorded(INSERT)],
+    ours: [recorded(INSERT), 'DELETE FROM t WHERE id = 6'],
+    asked: 'unproven t',
+  },
+  'other writes after a shared migration merge': {
+    theirs: [recorded(FLAG), SELL],
+    ours: [recorded(FLAG), 'UPDATE t SET n = 0 WHERE id = 4'],
+    then: '1,9,on 2,20,on 3,30,on 4,0,on 5,50,on',
+  },
   ...bothWays(
     'a seed that references no row is no copy',
     [recorded('CREATE TABLE c (id int PRIMARY KEY, t int REFERENCES t); INSERT INTO c VALUES (1)')],
@@ -191,7 +251,8 @@ const CASES: Readonly<Record<string, Case>> = {
 const WRITTEN = `SELECT schemaname AS schema, relname AS name, n_tup_ins::int AS inserted, n_tup_upd::int AS updated,
     n_tup_del::int AS deleted
   FROM pg_stat_xact_user_tables WHERE schemaname = current_schema AND n_tup_ins + n_tup_upd + n_tup_del > 0`;
-const RELATIONS = `SELECT current_schema || '.' || relname AS name, relfilenode, xmin::text FROM pg_class
+const RELATIONS = `SELECT current_schema || '.' || relname AS name, relfilenode, xmin::text,
+    CASE relkind WHEN 'i' THEN 'index' ELSE 'table' END AS kind FROM pg_class
   WHERE relnamespace = current_schema::regnamespace AND relkind IN ('r', 'i')`;
 
 const postgres = new VanillaPostgres(18);
@@ -208,7 +269,7 @@ async function runSide(side: 'theirs' | 'ours'): Promise<SideCommit[]> {
   await run('template1', `CREATE DATABASE ${side} TEMPLATE base`);
   const client = await postgres.connect(side);
   const readRelations = async () =>
-    (await client.query<{ name: string; relfilenode: number; xmin: string }>(RELATIONS)).rows;
+    (await client.query<{ name: string; kind: string; relfilenode: number; xmin: string }>(RELATIONS)).rows;
   const commits: SideCommit[] = [];
   for (const [at, each] of Object.values(CASES).entries()) {
     // An earlier migration separates the commits of two cases.
@@ -216,15 +277,17 @@ async function runSide(side: 'theirs' | 'ours'): Promise<SideCommit[]> {
       await client.query(`SET search_path = case_${at}; SELECT pg_stat_force_next_flush()`);
       const old = await readRelations();
       await client.query(`BEGIN; ${sql}`);
-      const schemaChanges = (await readRelations()).flatMap(({ name, relfilenode, xmin }): SchemaChange[] => {
+      const schemaChanges = (await readRelations()).flatMap(({ name, kind, relfilenode, xmin }): SchemaChange[] => {
         const was = old.find((relation) => relation.name === name);
         const action = was === undefined ? 'create' : was.relfilenode === relfilenode ? 'alter' : 'rewrite';
-        return was?.xmin === xmin ? [] : [{ action, kind: 'table', name }];
+        return was?.xmin === xmin ? [] : [{ action, kind, name }];
       });
       const { rows: tables } = await client.query<TableCounts>(WRITTEN);
       const { rows } = await client.query<{ xid: number }>('SELECT txid_current()::int AS xid');
       await client.query('COMMIT');
-      commits.push({ xid: rows[0]!.xid, tables, schemaChanges, isMixed: sql.startsWith(MIXED) });
+      const timeUs = (commits.at(-1)?.timeUs ?? 0) + (sql.startsWith(LATER) ? 3_000_000 : 1000);
+      const madeBy = sql.startsWith(MIXED) ? 'merge' : sql.startsWith(FOLLOWED) ? 'follower' : undefined;
+      commits.push({ xid: rows[0]!.xid, timeUs, tables, schemaChanges, madeBy });
     }
   }
   await client.end();
@@ -276,6 +339,31 @@ for (const [at, [name, { asked = '', then }]] of Object.entries(CASES).entries()
     if (then !== undefined) assert.equal(await run('merged', `TABLE case_${at}.t ORDER BY 1`), then);
   });
 }
+
+test('an undo of a conversion conflicts with a later row, and an undo of other writes does not', async () => {
+  const create = async (name: string, template: string, sql: string) => {
+    await run('template1', `CREATE DATABASE ${name} TEMPLATE ${template}`);
+    await run(name, sql);
+    return { databases: ['db'], open: () => postgres.connect(name) };
+  };
+  const theirs = await create(
+    'earlier',
+    'template0',
+    `${TABLE}; CREATE TABLE schema_migrations (version text PRIMARY KEY)`,
+  );
+  const asked: (string | undefined)[][] = [];
+  for (const [name, sql] of Object.entries({ migrated: recorded(FEW), written: FEW })) {
+    const base = await create(name, 'earlier', sql);
+    const ours = await create(`${name}_later`, name, INSERT);
+    const undo = {
+      ...{ database: 'db', comparison: { changed: 'unknown', isBase: true }, isTargetOfBase: true, isUndo: true },
+      ...{ settled: new Map(), rules: new Map(), base, theirs },
+    };
+    const [undone] = await mergeDatabases(ours, [undo], { isPreview: false, willCommit: () => {} });
+    asked.push(undone!.conflicts.map(({ column }) => column));
+  }
+  assert.deepEqual(asked, [['n'], []]);
+});
 
 test('without the commits, equal changes conflict, and a conversion is found by its last writer', () => {
   assert.deepEqual(

@@ -11,7 +11,7 @@ import { readCells, type Table } from '../../core/tables.ts';
 import type { MergeRole } from '../../core/user-privileges.ts';
 import { type PairOptions, pairTables, type TablePair } from '../../diff/table-pairs.ts';
 import { isMadeByShared, type Recorded, type Records, type TableWrite, writesByTable } from './migration-steps.ts';
-import { recordsMigrations, toolTableOf } from '../migration-tools.ts';
+import { historyOf, toolTableOf } from '../migration-tools.ts';
 
 const SAMPLED_ROWS = 1000;
 
@@ -30,6 +30,8 @@ interface SideWrites {
 type Tables = Readonly<Record<keyof MergedSides, readonly Table[]>>;
 
 export class RecordedMigrations {
+  /** True in an undo or a revert that removes a record. All changes of its source then count as a migration's. */
+  isReverted = false;
   readonly #context: Context;
   readonly #records: Partial<Record<MergeSide, Records>> = {};
   readonly #writes: Partial<Record<MergeSide, SideWrites>> = {};
@@ -43,13 +45,18 @@ export class RecordedMigrations {
     const { merge, role } = this.#context;
     const isWritten = ({ before, after, afterTable }: TablePair): boolean =>
       before.parts.length + after.parts.length > 0 && toolTableOf(afterTable) === undefined;
-    if (merge.isUndo === true || merge.isSchemaOnly === true) return;
+    if (merge.isSchemaOnly === true) return;
     if (!pairTables(tables.base, tables.theirs, options).pairs.some(isWritten)) return;
-    const histories = (side: keyof Tables) => tables[side].filter((table) => recordsMigrations(toolTableOf(table)));
+    const histories = (side: keyof Tables) => tables[side].filter((table) => historyOf(table) !== undefined);
     const base = await this.#readRecords('base', histories('base'));
     const theirs = await this.#readRecords('theirs', histories('theirs'));
     const ours = await this.#readRecords('ours', histories('ours'));
     await role?.actAsMergeRole();
+    if (merge.isUndo === true) {
+      this.isReverted = [...base.keys()].some((name) => !theirs.has(name) && ours.has(name));
+      // The source is an earlier state of the target, so it has run no migration since the base.
+      theirs.clear();
+    }
     for (const [side, own, other] of [
       ['theirs', theirs, ours],
       ['ours', ours, theirs],
@@ -62,8 +69,10 @@ export class RecordedMigrations {
           if (xids.get(xid) !== 'own' && (recorded !== 'old' || !xids.has(xid))) xids.set(xid, recorded);
       }
       this.#records[side] = { histories: histories(side).map(nameOf), xids };
-      if (this.has(side, 'own') || (side === 'theirs' && this.has(side, 'shared'))) await this.#readWrites(side);
     }
+    if (!this.has('theirs', 'own') && !this.has('ours', 'own') && !this.has('theirs', 'shared')) return;
+    if (merge.isUndo !== true) await this.#readWrites('theirs');
+    await this.#readWrites('ours');
   }
 
   has(side: MergeSide, recorded: Recorded): boolean {
@@ -120,7 +129,7 @@ export class RecordedMigrations {
     const { sides, role } = this.#context;
     const records = new Map<string, number[]>();
     for (const table of histories) {
-      const { columns, identity, recordedAfter = 0 } = toolTableOf(table)!;
+      const { columns, identity, recordedAfter = 0 } = historyOf(table)!;
       if (side === 'ours') await role?.actAsOwnerOf(table);
       const text = `SELECT xmin, cmin, ${columns.map((name) => quoteName(name)).join(', ')} FROM ${ownRows(table)}`;
       for (const [xid, command, ...cells] of await readCells(sides[side], text)) {
