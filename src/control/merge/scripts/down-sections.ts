@@ -21,8 +21,12 @@ const DIRECTIVES = [
   // tern's separator, Alembic's offline mode, and the first line of a Sqitch script.
   /create above \/ drop below|^\W*running downgrade\b|^\W*revert \S+ from pg\b/,
 ];
+/** A comment that could be a heading counts as one, because its author can reword it. */
 const HEADINGS = [
-  new RegExp(`^[\\W\\d]*(?:rollback|downgrade|down (?:for|of)|to ${REVERSAL}|${REVERSAL} ${SECTION})\\b`),
+  // Django's comments, such as `Create model Rollback`, only name an object.
+  /^(?!\W*(?:create|add|alter|remove|delete|rename) ).*\brollback\b/,
+  /^[\W\d]*(?:undo(?:es)?|reverts?|downgrade|down (?:for|of|\w+_\w+))\b|['"]down['"]/,
+  new RegExp(`^[\\W\\d]*(?:to ${REVERSAL}|${REVERSAL} ${SECTION})\\b|\\bto (?:undo|revert)\\b`),
   // The name of a file, as where several were concatenated.
   new RegExp(`(?:\\b|_)${REVERSAL}\\.sql\\b|\\b${REVERSAL}/\\S+\\.sql\\b|\\bu[\\d._]+__\\S+\\.sql\\b`),
   // A tool's name, as in `rambler down`, but no verb.
@@ -32,9 +36,9 @@ const STATEMENT = /(?:alter|create|drop|delete|insert|update|truncate|grant|revo
 /** These comments contain the rollback, as Liquibase's do, or say that it is elsewhere. */
 const NOTE = new RegExp(
   `^\\W*(?:to )?(?:rollback|undo|revert)(?:(?: \\w+)?:)?\\s+` +
-    `(?:${STATEMENT}.*;|(?:see|none|not?|n/a|is|empty)\\b)|^--rollback \\w`,
+    `(?:${STATEMENT}.*;|(?:see|none|no|not (?:needed|required|possible)|n/a|is|empty)\\b)|^--rollback \\w`,
 );
-const INDENTED_STATEMENT = new RegExp(`^\\s*(?:--|\\*)?\\s{2,}${STATEMENT}`, 'i');
+const INDENTED_STATEMENT = new RegExp(`^\\s*(?:--|\\*)?\\s{2,}${STATEMENT}.*;`, 'i');
 const UP = /^\W*(?:\+\w+\s+|[\w-]*:\s*|migrat\w+ )?(?:ups?|upgrade|forwards?)(?: migration)?\s*(?:\W*$|[:(]|for )/;
 
 /** `next` is the following line of the comments, if there is one. */
@@ -42,7 +46,7 @@ export function markerOf(comment: string, next = ''): SectionMarker | undefined 
   const line = comment
     .slice(0, LINE_LENGTH_MAX)
     .toLowerCase()
-    .replace(/\broll(?:ing)?[ -]back\b/, 'rollback');
+    .replace(/\broll(?:ing|ed|s)?[ -]back\b/, 'rollback');
   if (DIRECTIVES.some((directive) => directive.test(line))) return 'directive';
   if (NOTE.test(line) || (/:\s*$/.test(line) && !/\bdown\b/.test(line) && INDENTED_STATEMENT.test(next))) {
     return undefined;

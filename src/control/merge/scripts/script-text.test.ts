@@ -73,12 +73,15 @@ test('a down section is rejected in the form of each tool, and ordinary comments
     ...['-- rambler down', '-- To roll back:', '-- Migration 2 (down)', '-- To undo this, run:', '-- Revert the above'],
     ...['-- 2. ROLLBACK kinds', '-- U2__kinds.sql', '-- kinds - DOWN', '-- Down\n--   DROP TABLE u;', '-- Undo: kinds'],
     ...['-- Rollback:\n-- DROP TABLE u;', '-- Rollback: drop the column', '-- Reverse migration of the kinds'],
+    ...['-- Emergency rollback', '-- In case of rollback', '-- If you need to roll back, run:', '-- Undo the rename'],
+    ...['-- Revert changes if needed', '-- Reverts the migration above', '-- DOWN add_account_kinds'],
+    ...['-- Rollback not tested yet', '-- Rollback:\n--   drop the new kinds', "-- SQL section 'Down' is executed"],
   ]) {
     assert.throws(() => splitScript(script(marker)), /line [23] of the script begins the reverse migration/, marker);
     assert.equal(splitScript(script(marker), true).length, 2);
   }
   for (const comment of [
-    ...['-- Round prices down', '-- Undo the typo of migration 7', '--rollback UPDATE t SET a = 2;', '-- migrate:up'],
+    ...['-- Round prices down', '-- Rollback: not needed', '--rollback UPDATE t SET a = 2;', '-- migrate:up'],
     ...['-- Downloads', '-- DropForeignKey', '-- Add field down to vote', '-- Rollback: see the runbook', '--'],
     ...['-- Round down', '-- down payment', '-- Rollback: DROP TABLE u;', '-- Rollback:\n--   DROP TABLE u;'],
     ...['-- Reverse the sign of refunds', '-- Down\n-- Up', '-- Set up', '-- Create model Rollback'],
