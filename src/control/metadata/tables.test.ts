@@ -282,7 +282,13 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
     sealed_for: 'string',
     created_at: 'number',
   },
-  restores: { backup_id: 'string', branch_id: 'string', shared_until_us: 'number', restored_at: 'number | null' },
+  restores: {
+    backup_id: 'string',
+    branch_id: 'string',
+    shared_until_us: 'number',
+    restored_at: 'number | null',
+    removed_timeline_id: 'string | null',
+  },
   merge_requests: {
     id: 'string',
     project_id: 'string',
