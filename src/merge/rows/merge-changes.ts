@@ -294,7 +294,7 @@ export class ChangeMerge {
   /** Checks the recorded migrations of each side against the other side's writes. */
   async #checkMigrations(all: readonly TablePair[]): Promise<void> {
     const { sides, merge, role, migrations } = this.#context;
-    if (!migrations.has('theirs', 'own') && !migrations.has('ours', 'own') && !migrations.isReverted) return;
+    if (!migrations.hasMigrated('theirs') && !migrations.hasMigrated('ours')) return;
     const pairs = all
       .filter(({ afterTable }) => toolTableOf(afterTable) === undefined)
       .filter(({ table }) => merge.pick?.some((each) => isNamed(table, each.table)) !== false);
@@ -305,7 +305,7 @@ export class ChangeMerge {
       if (target === undefined || pair.beforeTable === undefined) continue;
       this.#pair = pair;
       // A cherry-pick does not apply the source's migrations.
-      if (merge.pick === undefined || migrations.isReverted) await missed.check('theirs', pair, target);
+      if (merge.pick === undefined || merge.isUndo === true) await missed.check('theirs', pair, target);
       await missed.check('ours', pair, target);
     }
     await missed.checkOutside([...this.#targets.values()]);

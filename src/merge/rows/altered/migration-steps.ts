@@ -34,6 +34,8 @@ export interface TableWrite {
   readonly step: Step | undefined;
   /** False if the table still had the columns of the merge base. */
   readonly isAltered: boolean;
+  /** True if the commit repeats many transactions. */
+  readonly isMixed: boolean;
   readonly inserted: number;
   readonly updated: number;
   readonly deleted: number;
@@ -43,6 +45,8 @@ export interface TableWrite {
 export interface Records {
   /** The tables that record migrations, as `schema.name`. */
   readonly histories: readonly string[];
+  /** Those that lack a record which the merge base and the other side have. */
+  readonly shortened: readonly string[];
   /** The transactions that are known to belong to a migration, by their ID. */
   readonly xids: ReadonlyMap<number, Recorded>;
 }
@@ -74,6 +78,7 @@ export function writesByTable(commits: readonly SideCommit[], records: Records):
         xid: commit.xid,
         step,
         isAltered: isAnyOmitted || altered.has(name),
+        isMixed: commit.madeBy !== undefined,
         inserted,
         updated,
         deleted,
@@ -107,7 +112,7 @@ export function isShared({ step }: TableWrite): boolean {
 }
 
 function stepsOf(commits: readonly SideCommit[], records: Records): Map<SideCommit, Step> {
-  const { histories, xids } = records;
+  const { histories, shortened, xids } = records;
   const steps = new Map<SideCommit, Step>();
   let since: SideCommit[] = [];
   let isOpen = false;
@@ -117,7 +122,8 @@ function stepsOf(commits: readonly SideCommit[], records: Records): Map<SideComm
       since.push(commit);
       continue;
     }
-    const of = xids.get(commit.xid) ?? nextAfter(commit.xid, xids);
+    const isDown = record.deleted > 0 && shortened.includes(`${record.schema}.${record.name}`);
+    const of = isDown ? 'own' : (xids.get(commit.xid) ?? nextAfter(commit.xid, xids));
     steps.set(commit, {
       of,
       is: ({ self: 'certain', merge: 'likely', follower: 'near' } as const)[commit.madeBy ?? 'self'],
@@ -136,7 +142,11 @@ function stepsOf(commits: readonly SideCommit[], records: Records): Map<SideComm
 function judge(since: readonly SideCommit[], record: SideCommit, isOpen: boolean, records: Records) {
   const definitions = since.map((commit) => (commit.madeBy === undefined ? definitionsOf(commit, records) : []));
   const first = definitions.findIndex(({ length }) => length > 0);
-  // An index needs no data step, and the application goes on writing during its build.
+  // A data step may clean up rows just before an index is created. The application goes on writing during the build.
+  const indexTimes = since.flatMap(({ timeUs }, at) => {
+    const isIndex = definitions[at]!.every(({ kind }) => kind === 'index');
+    return isIndex && definitions[at]!.some(({ action }) => action === 'create') ? timeUs : [];
+  });
   const firstAltering = definitions.findIndex((changes) => changes.some(({ kind }) => kind !== 'index'));
   let nearFrom = first < 0 ? since.length : first;
   while (nearFrom > 0 && (since[nearFrom] ?? record).timeUs - since[nearFrom - 1]!.timeUs <= PAUSE_US) nearFrom--;
@@ -150,7 +160,10 @@ function judge(since: readonly SideCommit[], record: SideCommit, isOpen: boolean
     if (definitions[at]!.length > 0 || (first < 0 && records.xids.has(xid))) return [commit, 'certain'];
     const isExpected = isBetween || (first < 0 && (isOpen || (isNear && at === since.length - 1)));
     const isSetBased = tables.length === 1 && tables[0]!.inserted + tables[0]!.updated + tables[0]!.deleted > 1;
-    if (isExpected && isSetBased) return [commit, 'likely'];
+    const isCleanup =
+      tables.some(({ updated, deleted }) => updated + deleted > 1) &&
+      indexTimes.some((timeUs) => timeUs >= commit.timeUs && timeUs - commit.timeUs <= PAUSE_US);
+    if ((isExpected || isCleanup) && isSetBased) return [commit, 'likely'];
     const isInRun = first < 0 && isNear && at >= runFrom;
     if (isInRun || tables.some(({ updated }) => updated >= BATCH_ROWS_MIN)) return [commit, 'batch'];
     return [commit, isBetween ? 'between' : isNear ? 'near' : 'possible'];

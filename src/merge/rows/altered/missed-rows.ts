@@ -8,9 +8,10 @@
  * lack it. backfills.ts finds those of a new column.
  */
 import type { Cells, MergeSide, RowChange, RowMerge } from '../../../api/row-comparison.ts';
-import { quoteName } from '../../../postgres/sql-text.ts';
+import { arrayLiteral, quoteName } from '../../../postgres/sql-text.ts';
 import type { Conflicts } from '../../core/conflicts.ts';
 import type { MergedSides } from '../../core/open-merge.ts';
+import { lineOf } from '../../core/row-statements.ts';
 import { readCells, readNamed, type Table } from '../../core/tables.ts';
 import type { MergeRole } from '../../core/user-privileges.ts';
 import { compareRows } from '../../diff/compare-rows.ts';
@@ -23,6 +24,8 @@ import { type Link, readLinks } from './table-links.ts';
 
 /** The number of changes that show which columns a migration has filled. */
 const SAMPLED_CHANGES = 20_000;
+/** The number of a column's values that are looked up in the table. */
+const SAMPLED_VALUES = 1000;
 
 const PARTLY_REVERTED = {
   problem: 'a migration would be reverted, but not in the rows that were written after it',
@@ -45,6 +48,10 @@ interface Fill {
   value?: Cells[number];
   /** True while all rows have got one value, and had none before. */
   isConstant: boolean;
+  /** The new value for each of the first old values. */
+  readonly mapping: Map<Cells[number], Cells[number]>;
+  /** True if rows with one old value have got different ones. */
+  isSplit?: true;
 }
 
 /** One side's version of a table, and its comparison with the merge base. */
@@ -67,8 +74,8 @@ export class MissedRows {
   /** Checks the migrations of `side` against a table of the merge base. Call it before the merge writes rows. */
   async check(side: MergeSide, pair: TablePair, target: Table): Promise<void> {
     const isChanged = pair.before.parts.length + pair.after.parts.length > 0;
-    if (!this.#migrations.has(side, 'own') && !this.#isReverted(side)) return;
-    const { conflicts, role, sides } = this.#context;
+    if (!this.#migrations.hasMigrated(side)) return;
+    const { conflicts, merge, role, sides } = this.#context;
     const links = (this.#links[side] ??= await readLinks(sides[side]));
     const linked = this.#writtenLinks(side, target, links);
     if (side === 'ours' && !isChanged && linked.length === 0) return;
@@ -78,23 +85,30 @@ export class MissedRows {
     const copies = await this.#copiesOf(migrated, links);
     await role?.actAsOwnerOf(target);
     const fills = isChanged || side === 'ours' ? await this.#fillsOf(migrated) : [];
+    if (isChanged && (await this.#mayCopyItself(migrated, links)) && (await this.#hasWritten(other)))
+      conflicts.doubt(missedBackfill(side, target));
     if (copies.length + fills.length === 0) return;
     const [filling, writing] = side === 'theirs' ? ['source', 'target'] : ['target', 'source'];
     const missing = (name: string): string =>
       `without the rows that the ${writing} branch has since written to ${name}`;
+    const isSelective = linked.some(({ isChild }) => isChild) && (await this.#isSelective(migrated, fills));
     for (const { name, isChild } of linked) {
-      if (!fills.some((fill) => mayHaveRead(fill, isChild))) continue;
+      if (!(isChild && isSelective) && !fills.some((fill) => mayHaveRead(fill, isChild))) continue;
       const problem = `a migration of the ${filling} branch changed this table ${missing(name)}`;
       conflicts.doubt({ ...missedBackfill(side, target), problem });
     }
     const nullable = fills.flatMap((fill) => (fill?.isConstant === true ? fill.name : []));
     const withNulls = await this.#writtenNulls(other, nullable);
     if (withNulls === undefined) return;
+    const discarded = {
+      problem: `the ${filling} branch reverted a migration, but not in the rows that the ${writing} branch has written`,
+      advice: `run its down step on the ${writing} branch, or resolve with theirs and convert those rows afterwards`,
+    };
     for (const fill of fills) {
       if (fill?.isConstant !== true || withNulls.has(fill.name))
         conflicts.doubt({
           ...missedBackfill(side, target, fill?.name),
-          ...(this.#isReverted(side) && PARTLY_REVERTED),
+          ...(this.#migrations.isReverted(side) && (merge.isUndo === true ? PARTLY_REVERTED : discarded)),
         });
     }
     for (const copy of copies) {
@@ -106,7 +120,7 @@ export class MissedRows {
   /** Checks the target's migrations of the tables that are linked to `inScope`, but outside the merge's scope. */
   async checkOutside(inScope: readonly Table[]): Promise<void> {
     const { sides, role } = this.#context;
-    if (!this.#migrations.has('ours', 'own')) return;
+    if (!this.#migrations.hasMigrated('ours')) return;
     const { tables } = this.#migrations.writesOf('ours');
     const names = new Set(inScope.map(nameOf));
     const outside = (this.#links.ours ?? []).flatMap((link) => {
@@ -120,10 +134,6 @@ export class MissedRows {
       const unchanged = { ...pair, before: { ...pair.before, parts: [] }, after: { ...pair.after, parts: [] } };
       await this.check('ours', unchanged, pair.afterTable);
     }
-  }
-
-  #isReverted(side: MergeSide): boolean {
-    return side === 'theirs' && this.#migrations.isReverted;
   }
 
   /** Returns the referencing tables that the other side has written, and the referenced ones that it has updated. */
@@ -142,9 +152,9 @@ export class MissedRows {
 
   /** Returns the columns that migrations have updated. An undefined entry stands for deletions or unknown columns. */
   async #fillsOf({ side, table, pair }: Version): Promise<(Fill | undefined)[]> {
-    const { sides } = this.#context;
+    const { sides, merge } = this.#context;
     const { tables, isComplete } = this.#migrations.writesOf(side);
-    const isReverted = this.#isReverted(side);
+    const isReverted = this.#migrations.isReverted(side);
     const writes = tables.get(nameOf(table));
     const updates = writes?.filter(({ updated }) => updated > 0) ?? [];
     const isUpdated = isReverted || updates.some(isOwnStep);
@@ -157,7 +167,13 @@ export class MissedRows {
       (!isKnown && (await this.#migrations.hasWrittenMost(side, table)));
     if (!mayFillMost && !isPurged && !fillsNew) return [];
     const { columns, key } = pair.table;
-    const fills = columns.map((name): Fill => ({ name, isNew: !isOld(pair, name), count: 0, isConstant: true }));
+    const fills = columns.map((name): Fill => ({
+      name,
+      isNew: !isOld(pair, name),
+      count: 0,
+      isConstant: true,
+      mapping: new Map(),
+    }));
     let [changeCount, deletedCount] = [0, 0];
     for await (const changes of compareRows(sides.base, sides[side], pair)) {
       for (const change of changes) {
@@ -172,7 +188,7 @@ export class MissedRows {
     const limit = changeCount >= SAMPLED_CHANGES ? changeCount : 2 * changeCount + 1;
     const keptCount = (await countOf(sides.base, pair.beforeTable!, 'true', limit)) - deletedCount;
     // A column that an undo brings back is checked in restored-columns.ts.
-    const changed = fills.filter(({ count, isNew }) => count > 0 && !(isReverted && isNew));
+    const changed = fills.filter(({ count, isNew }) => count > 0 && !(isReverted && isNew && merge.isUndo === true));
     const isOnlyWriter = isReverted || (isComplete && updates.every(isOwnStep));
     const filled = changed.filter(
       ({ count, isNew }) =>
@@ -185,6 +201,47 @@ export class MissedRows {
         : (await countOf(sides[side], table, `${quoteName(fill.name)} IS NULL`, 1)) === 0;
     }
     return [...filled.filter(({ isNew, isConstant }) => !isNew || !isConstant), ...(isUnknown ? [undefined] : [])];
+  }
+
+  /** Returns true if the old values of a column do not explain its new ones, so that other rows may have decided. */
+  async #isSelective({ side, table }: Version, fills: readonly (Fill | undefined)[]): Promise<boolean> {
+    for (const fill of fills) {
+      if (fill === undefined || fill.isNew || fill.isConstant) continue;
+      const isKept = isAnyOf(fill.name, fill.mapping.keys());
+      if (fill.isSplit === true || (await countOf(this.#context.sides[side], table, isKept, 1)) > 0) return true;
+    }
+    return false;
+  }
+
+  /** Returns true if a migration has inserted rows, and one shares a reference or part of its key with an old row. */
+  async #mayCopyItself({ side, table, pair }: Version, links: readonly Link[]): Promise<boolean> {
+    const { sides } = this.#context;
+    const writes = this.#migrations.writesOf(side).tables.get(nameOf(table)) ?? [];
+    if (!writes.some((write) => write.inserted > 0 && isOwnStep(write) && !write.isMixed)) return false;
+    const { columns, key } = pair.table;
+    const references = links.flatMap((link) => (nameOf(link) === nameOf(table) ? link.columns : []));
+    const shared = columns.flatMap((name, at) => {
+      const isShareable = references.includes(name) || (key.length > 1 && key.includes(name));
+      return isShareable && isOld(pair, name) ? { name, at, values: new Set<string>() } : [];
+    });
+    if (shared.length === 0) return false;
+    for await (const changes of compareRows(sides.base, sides[side], pair)) {
+      for (const { after } of changes.filter((change) => change.kind === 'insert'))
+        for (const { at, values } of shared)
+          if (after[at] !== null && values.size < SAMPLED_VALUES) values.add(after[at]!);
+      if (shared.every(({ values }) => values.size === SAMPLED_VALUES)) break;
+    }
+    const conditions = shared.flatMap(({ name, values }) => (values.size > 0 ? isAnyOf(name, values) : []));
+    return conditions.length > 0 && (await countOf(sides.base, pair.beforeTable!, conditions.join(' OR '), 1)) > 0;
+  }
+
+  /** Returns true if this side has inserted, updated or deleted a row. */
+  async #hasWritten({ side, pair }: Version): Promise<boolean> {
+    const { sides } = this.#context;
+    const isWrite = writeTestOf(pair);
+    for await (const changes of compareRows(sides.base, sides[side], pair))
+      if (changes.some((change) => change.kind === 'delete' || isWrite(change))) return true;
+    return false;
   }
 
   /** Returns the tables that migrations may have filled from this one. */
@@ -208,10 +265,7 @@ export class MissedRows {
    */
   async #writtenNulls({ side, pair }: Version, columns: readonly string[]): Promise<Set<string> | undefined> {
     const { sides } = this.#context;
-    const isCompared = pair.table.columns.map((name) => isOld(pair, name));
-    const isWrite = (change: RowChange): change is Exclude<RowChange, { kind: 'delete' }> =>
-      change.kind === 'insert' ||
-      (change.kind === 'update' && change.after.some((cell, at) => isCompared[at]! && cell !== change.before[at]));
+    const isWrite = writeTestOf(pair);
     let found: Set<string> | undefined;
     for await (const changes of compareRows(sides.base, sides[side], pair)) {
       for (const change of changes.filter(isWrite)) {
@@ -249,6 +303,21 @@ function see(fill: Fill, before: Cells[number], after: Cells[number]): void {
   if (before === after) return;
   if (fill.count++ === 0) fill.value = after;
   fill.isConstant &&= fill.value === after && (fill.isNew || before === null);
+  if (fill.mapping.has(before) && fill.mapping.get(before) !== after) fill.isSplit = true;
+  else if (fill.mapping.size < SAMPLED_VALUES) fill.mapping.set(before, after);
+}
+
+/** Returns a test for inserts, and for updates of the merge base's columns. */
+function writeTestOf(pair: TablePair) {
+  const isCompared = pair.table.columns.map((name) => isOld(pair, name));
+  return (change: RowChange): change is Exclude<RowChange, { kind: 'delete' }> =>
+    change.kind === 'insert' ||
+    (change.kind === 'update' && change.after.some((cell, at) => isCompared[at]! && cell !== change.before[at]));
+}
+
+function isAnyOf(column: string, values: Iterable<Cells[number]>): string {
+  const lines = Array.from(values, (value) => JSON.stringify([value]));
+  return `${lineOf([quoteName(column)])} = ANY (${arrayLiteral(lines)})`;
 }
 
 /** A new column may be computed from any linked table. A count or a deletion may depend on the referencing rows. */

@@ -43,6 +43,11 @@ const ROW_BY_ROW = [1, 2, 3, 4].map((id) => `${CONVERT} WHERE id = ${id}`);
 const FAMILY = `${TABLE}; CREATE TABLE c (id int PRIMARY KEY, parent int REFERENCES t); INSERT INTO c VALUES (1, 1)`;
 const CHILD = 'INSERT INTO c VALUES (2, 2)';
 const FLAG = "UPDATE t SET a = 'on'";
+const GRANTS = `CREATE TABLE t (role int, perm text, PRIMARY KEY (role, perm));
+  INSERT INTO t VALUES (1, 'edit'), (2, 'edit')`;
+const GRANT = "INSERT INTO t SELECT role, 'publish' FROM t WHERE perm = 'edit'";
+const MIGRATED = `${TABLE}; INSERT INTO schema_migrations VALUES ('0'), ('2')`;
+const UNRECORD = "DELETE FROM schema_migrations WHERE version = '2'";
 
 const recorded = (sql: string): string => `${sql}; ${RECORD}`;
 const nested = (sql: string): string => `SAVEPOINT s; ${sql}; RELEASE s`;
@@ -220,6 +225,41 @@ const CASES: Readonly<Record<string, Case>> = {
     'unproven c',
     FAMILY,
   ),
+  ...bothWays('a down step misses a new row', [`${FEW}; ${UNRECORD}`], INSERT, 'unproven t.n', MIGRATED),
+  ...bothWays('traffic beside a down step is no backfill', [SELL, INDEX, SELL, UNRECORD], INSERT, '', MIGRATED),
+  ...bothWays(
+    'traffic beside a replaced record is no backfill',
+    [SELL, "CREATE TABLE u (); UPDATE alembic_version SET version_num = 'b'"],
+    INSERT,
+    '',
+    `${TABLE}; CREATE TABLE alembic_version (version_num varchar(32) PRIMARY KEY);
+      INSERT INTO alembic_version VALUES ('a')`,
+  ),
+  ...bothWays('a cleanup before an index misses a new row', [FEW, SELL, INDEX, RECORD], INSERT, 'unproven t.n'),
+  ...bothWays('traffic just before an index is no backfill', [...ROW_BY_ROW, INDEX, RECORD], INSERT),
+  ...bothWays(
+    'a copy in one table misses a new row',
+    [recorded(GRANT)],
+    "INSERT INTO t VALUES (3, 'edit')",
+    'unproven t',
+    GRANTS,
+  ),
+  ...bothWays(
+    'a copy in one table misses a deletion',
+    [recorded(GRANT)],
+    'DELETE FROM t WHERE role = 2',
+    'unproven t',
+    GRANTS,
+  ),
+  ...bothWays('a seed misses no write to its table', [recorded(INSERT)], SELL),
+  ...bothWays(
+    'a status misses a new child',
+    [recorded("UPDATE t SET a = 'off' WHERE id NOT IN (SELECT parent FROM c)")],
+    CHILD,
+    'unproven t',
+    FAMILY,
+  ),
+  ...bothWays('a renamed status misses no child', [recorded(`${FLAG} WHERE a = 'x'`)], CHILD, '', FAMILY),
   'a shared migration is not repeated over a later write': {
     theirs: [recorded(FLAG)],
     ours: [recorded(FLAG), "UPDATE t SET a = 'x' WHERE id = 1"],
@@ -294,6 +334,12 @@ async function runSide(side: 'theirs' | 'ours'): Promise<SideCommit[]> {
   return commits;
 }
 
+async function create(name: string, template: string, sql: string) {
+  await run('template1', `CREATE DATABASE ${name} TEMPLATE ${template}`);
+  await run(name, sql);
+  return { databases: ['db'], open: () => postgres.connect(name) };
+}
+
 /** Merges into a new copy of the target. */
 async function merge(options: Partial<RowMerge>): Promise<MergeOutcome> {
   await run('template1', 'DROP DATABASE IF EXISTS merged');
@@ -341,11 +387,6 @@ for (const [at, [name, { asked = '', then }]] of Object.entries(CASES).entries()
 }
 
 test('an undo of a conversion conflicts with a later row, and an undo of other writes does not', async () => {
-  const create = async (name: string, template: string, sql: string) => {
-    await run('template1', `CREATE DATABASE ${name} TEMPLATE ${template}`);
-    await run(name, sql);
-    return { databases: ['db'], open: () => postgres.connect(name) };
-  };
   const theirs = await create(
     'earlier',
     'template0',
@@ -363,6 +404,31 @@ test('an undo of a conversion conflicts with a later row, and an undo of other w
     asked.push(undone!.conflicts.map(({ column }) => column));
   }
   assert.deepEqual(asked, [['n'], []]);
+});
+
+test('a restore that discards a conversion conflicts with a later row, on either side', async () => {
+  const restored = await create(
+    'restored',
+    'template0',
+    `${TABLE}; CREATE TABLE schema_migrations (version text PRIMARY KEY)`,
+  );
+  const base = await create('converted', 'restored', recorded(FEW));
+  const child = await create('child', 'converted', INSERT);
+  for (const [theirs, ours] of [
+    [child, restored],
+    [restored, child],
+  ] as const) {
+    const merged = {
+      ...{ database: 'db', comparison: { changed: 'unknown', isBase: true }, isTargetOfBase: true },
+      ...{ settled: new Map(), rules: new Map(), base, theirs },
+      readCommits: async () => ({ commits: [], isComplete: true }),
+    };
+    const [result] = await mergeDatabases(ours, [merged], { isPreview: false, willCommit: () => {} });
+    assert.deepEqual(
+      result!.conflicts.map(({ kind, column }) => `${kind} ${column}`),
+      ['unproven n'],
+    );
+  }
 });
 
 test('without the commits, equal changes conflict, and a conversion is found by its last writer', () => {

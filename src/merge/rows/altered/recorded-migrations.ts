@@ -27,11 +27,10 @@ interface SideWrites {
   readonly isComplete: boolean;
 }
 
+type RecordIds = ReadonlyMap<string, readonly number[]>;
 type Tables = Readonly<Record<keyof MergedSides, readonly Table[]>>;
 
 export class RecordedMigrations {
-  /** True in an undo or a revert that removes a record. All changes of its source then count as a migration's. */
-  isReverted = false;
   readonly #context: Context;
   readonly #records: Partial<Record<MergeSide, Records>> = {};
   readonly #writes: Partial<Record<MergeSide, SideWrites>> = {};
@@ -52,11 +51,13 @@ export class RecordedMigrations {
     const theirs = await this.#readRecords('theirs', histories('theirs'));
     const ours = await this.#readRecords('ours', histories('ours'));
     await role?.actAsMergeRole();
-    if (merge.isUndo === true) {
-      this.isReverted = [...base.keys()].some((name) => !theirs.has(name) && ours.has(name));
-      // The source is an earlier state of the target, so it has run no migration since the base.
-      theirs.clear();
-    }
+    const isUndo = merge.isUndo === true;
+    const shortened = {
+      theirs: shortenedHistories(base, theirs, ours, isUndo),
+      ours: isUndo ? [] : shortenedHistories(base, ours, theirs, false),
+    };
+    // The source is an earlier state of the target, so it has run no migration since the base.
+    if (isUndo) theirs.clear();
     for (const [side, own, other] of [
       ['theirs', theirs, ours],
       ['ours', ours, theirs],
@@ -68,15 +69,30 @@ export class RecordedMigrations {
         for (const xid of ids)
           if (xids.get(xid) !== 'own' && (recorded !== 'old' || !xids.has(xid))) xids.set(xid, recorded);
       }
-      this.#records[side] = { histories: histories(side).map(nameOf), xids };
+      this.#records[side] = { histories: histories(side).map(nameOf), xids, shortened: shortened[side] };
     }
-    if (!this.has('theirs', 'own') && !this.has('ours', 'own') && !this.has('theirs', 'shared')) return;
-    if (merge.isUndo !== true) await this.#readWrites('theirs');
+    if (!this.hasMigrated('theirs') && !this.hasMigrated('ours') && !this.has('theirs', 'shared')) return;
+    if (!isUndo) await this.#readWrites('theirs');
     await this.#readWrites('ours');
   }
 
   has(side: MergeSide, recorded: Recorded): boolean {
     return this.#xidsOf(side, recorded).length > 0;
+  }
+
+  /** Returns true if only `side` has added or removed a record. */
+  hasMigrated(side: MergeSide): boolean {
+    return this.has(side, 'own') || (this.#records[side]?.shortened.length ?? 0) > 0;
+  }
+
+  /**
+   * Returns true if `side` has lost a record without a commit that deletes one: by an undo, a revert or a restore. All
+   * its changes then count as a migration's.
+   */
+  isReverted(side: MergeSide): boolean {
+    const { tables } = this.writesOf(side);
+    const isDeletedFrom = (name: string): boolean => tables.get(name)?.some(({ deleted }) => deleted > 0) === true;
+    return this.#records[side]?.shortened.every(isDeletedFrom) === false;
   }
 
   writesOf(side: MergeSide): SideWrites {
@@ -141,6 +157,18 @@ export class RecordedMigrations {
     }
     return records;
   }
+}
+
+/**
+ * Returns the tables in which only `own` lacks a record of the merge base. Tools such as Alembic replace their only
+ * record in each migration, so that counts only in an undo.
+ */
+function shortenedHistories(base: RecordIds, own: RecordIds, other: RecordIds, isUndo: boolean): string[] {
+  const tableOf = (name: string): string => (JSON.parse(name) as string[])[0]!;
+  const kept = Map.groupBy(own.keys(), tableOf);
+  const isReplaced = (name: string): boolean => kept.get(tableOf(name))?.every((each) => !base.has(each)) === true;
+  const removed = [...base.keys()].filter((name) => !own.has(name) && other.has(name) && (isUndo || !isReplaced(name)));
+  return [...new Set(removed.map(tableOf))];
 }
 
 export function nameOf({ schema, name }: Pick<Table, 'schema' | 'name'>): string {
