@@ -24,6 +24,7 @@ export const RISKS = {
   accept_other_commits: { help: 'revert although that also undoes or omits other commits of the followed source' },
   accept_replaced: { help: 'confirm that the rules still fit after columns or tables were renamed or replaced' },
   accept_takeover: { help: 'permanently replace the previous platform, although it may still be running' },
+  accept_unlimited_wal: { help: "follow although the slot's WAL can fill the disk of the source" },
   accept_unsaved_key: { help: 'encrypt the backup although no saved copy of the recovery key is confirmed' },
   confirm_unreverted: { help: 'confirm that no earlier script has reverted these rows' },
   confirm_unverified: { help: 'confirm the changes that Strata could not verify' },

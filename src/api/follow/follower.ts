@@ -202,4 +202,6 @@ export interface FollowFinding {
   readonly message: string;
   /** What the user can do, such as a setting or an SQL statement. */
   readonly fix?: string;
+  /** The risk that a request must accept to follow despite this warning. */
+  readonly risk?: 'accept_unlimited_wal';
 }

@@ -40,8 +40,8 @@ export function followCommand(context: CliContext, exit: (code: number) => void)
     .description('keep a branch up to date with an outside Postgres, or move that database in')
     .addCommand(startCommand(context, exit), { isDefault: true })
     .addCommand(statusCommand(context))
-    .addCommand(updateCommand(context))
-    .addCommand(copyCommand(context))
+    .addCommand(withRisks(updateCommand(context), 'accept_unlimited_wal'))
+    .addCommand(withRisks(copyCommand(context), 'accept_included', 'accept_unlimited_wal'))
     .addCommand(withRisks(cutoverCommand(context), 'accept_notes'))
     .addCommand(stopCommand(context))
     .addCommand(forgetCommand(context))
@@ -108,7 +108,7 @@ stay, and the previous copy becomes a backup branch. Any --exclude option
 replaces all previous exclusions.`;
   type Options = JobsOptions & ExclusionOptions & { readonly wait: boolean; readonly excludeNothing?: true };
   const command = platformCommand('copy', 'copy the source again', { notes, examples: ['strata follow copy prod'] });
-  return withExclusions(withRisks(command, 'accept_included').argument('[project]', PROJECT_HELP))
+  return withExclusions(command.argument('[project]', PROJECT_HELP))
     .option('--exclude-nothing', 'remove the previous exclusions')
     .addOption(jobsOption('unchanged'))
     .option('--no-wait', 'return without waiting for the copy')
@@ -223,7 +223,8 @@ function excludedOf({ exclude: { schemas, tables, extensions } }: Follow): strin
 
 function statusText(follow: Follow): string {
   const { safe_wal_bytes: safe } = follow;
-  const limit = safe === undefined ? '' : `, lost after ${formatBytes(safe)} more of retained WAL`;
+  const unlimited = follow.retained_wal_bytes === undefined ? '' : ', without a limit on retained WAL';
+  const limit = safe === undefined ? unlimited : `, lost after ${formatBytes(safe)} more of retained WAL`;
   const fields: (readonly [string, string | undefined])[] = [
     ['branch', `${follow.branch_name} of project ${follow.project_name} (${follow.project_id})`],
     ['source', follow.source],

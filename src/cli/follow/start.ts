@@ -2,10 +2,12 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type Command, Option } from 'commander';
 import { COPY_JOBS_DEFAULT, FOLLOW_METHODS, type FollowMethod } from '../../api/follow/follower.ts';
+import { flagOf } from '../../api/access/risks.ts';
 import type { Follow, FollowCheck } from '../../api/v2/follow/follows.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatCount, quoteForShell } from '../../base/format.ts';
 import { confirm, terminalAsk } from '../client/ask.ts';
+import { withRisks } from '../client/consent.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import { followSummary, printable } from '../client/follow-text.ts';
 import { majorVersion } from '../client/numbers.ts';
@@ -65,7 +67,7 @@ command, the first copy continues; "strata follow stop" cancels it.`;
     )
     .option('--pg-version <major>', "Postgres major version of the branch (default: the source's)", majorVersion)
     .option('--pg-build <build>', 'Postgres build of the branch (default: the one that fits the source best)');
-  return withExclusions(command)
+  return withExclusions(withRisks(command, 'accept_unlimited_wal'))
     .addOption(jobsOption(COPY_JOBS_DEFAULT))
     .option('--unrestricted', 'let developers read and branch the followed branch, and not only maintainers')
     .option('--no-wait', 'return without waiting for the first copy')
@@ -141,9 +143,10 @@ function checkText(check: FollowCheck, methods: FollowCheck['methods']): string 
     ...(isPossible ? [`  creates in the source: ${creates.join(', and ')}`] : []),
     ...findings
       .filter(({ kind }) => isPossible || kind === 'obstacle')
-      .flatMap(({ kind, message, fix }) => [
+      .flatMap(({ kind, message, fix, risk }) => [
         `  ${kind}: ${message}`,
         ...(fix === undefined ? [] : [`    fix: ${fix}`]),
+        ...(risk === undefined ? [] : [`    without the fix, following needs ${flagOf(risk)}`]),
       ]),
   ]);
   const heading = `${source}: Postgres ${version} on ${provider}, ${formatCount(tableCount, 'table')}`;

@@ -1,5 +1,4 @@
 /** The rows of `follows`, and the source's connection parameters, which are stored only encrypted. */
-import { randomBytes } from 'node:crypto';
 import type { FollowExclusions, FollowMethod, SourceConnection } from '../../api/follow/follower.ts';
 import type { RecordedSource } from '../../api/follow/source-state.ts';
 import type { ServerIdentity } from '../../follow/source/source-objects.ts';
@@ -15,6 +14,7 @@ export interface FollowedSource {
 }
 
 export interface NewCopy {
+  readonly slotName: string;
   readonly method: FollowMethod;
   readonly source: FollowedSource;
   readonly exclusions: FollowExclusions;
@@ -47,8 +47,7 @@ export class FollowRecords {
     return this.#context.metadata.get(visibleBranch(id));
   }
 
-  insert(branch: BranchRow, { method, source, exclusions, copyJobs = null }: NewCopy): FollowRow {
-    const id = `strata_${randomBytes(8).toString('hex')}`;
+  insert(branch: BranchRow, { slotName: id, method, source, exclusions, copyJobs = null }: NewCopy): FollowRow {
     const row = {
       ...{ id, project_id: branch.project_id, branch_id: branch.id, timeline_id: branch.timeline_id, method },
       ...this.sourceColumns(id, source),
@@ -79,14 +78,10 @@ export class FollowRecords {
     this.update(id, { stopped_at: this.find(id)!.stopped_at ?? at, ended_at: at });
   }
 
-  /**
-   * Stores a new address or password of the source. If physical following had stopped because of a lost slot or
-   * diverged WAL, it resumes, because another server may still have the WAL.
-   */
-  setSource({ id, method, stop_reason: reason }: FollowRow, source: FollowedSource): void {
-    const mayResume = method === 'physical' && (reason === 'slot-lost' || reason === 'diverged');
+  /** Stores a new address or password of the source, and resumes following if `mayResume`. */
+  setSource(row: FollowRow, source: FollowedSource): void {
     const running = { stop_reason: null, stop_message: null, stopped_at: null, released_at: null };
-    this.update(id, { ...this.sourceColumns(id, source), ...(mayResume && running) });
+    this.update(row.id, { ...this.sourceColumns(row.id, source), ...(mayResume(row) && running) });
   }
 
   sourceOf({ id, sealed_source: sealed }: Pick<FollowRow, 'id' | 'sealed_source'>): SourceConnection {
@@ -106,6 +101,11 @@ export class FollowRecords {
     const sealed = this.#context.secrets.seal(JSON.stringify(connection), sealedFor(id));
     return { source_label: label, sealed_source: sealed };
   }
+}
+
+/** Returns true if following has stopped, but another server may still have the WAL that it needs. */
+export function mayResume({ method, stop_reason: reason }: FollowRow): boolean {
+  return method === 'physical' && (reason === 'slot-lost' || reason === 'diverged');
 }
 
 export function exclusionsOf(row: FollowRow): FollowExclusions {

@@ -3,8 +3,14 @@
  * a new project whose default branch only the source writes. follow-reconciler.ts does the work that the rows describe.
  */
 import { AsyncResource } from 'node:async_hooks';
+import { randomBytes } from 'node:crypto';
 import type { Job } from '../../api/jobs/job.ts';
-import { type CutoverOptions, type SummarizeCopy, withBoundNames } from '../../api/follow/follower.ts';
+import {
+  type CutoverOptions,
+  type FollowFinding,
+  type SummarizeCopy,
+  withBoundNames,
+} from '../../api/follow/follower.ts';
 import type {
   ExclusionNames,
   FollowChange,
@@ -30,7 +36,7 @@ import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
 import { requireClusterVersion } from '../metadata/settings.ts';
 import { deviationRecorder } from './deviations.ts';
 import { FollowReconciler } from './follow-reconciler.ts';
-import { exclusionsOf, FollowRecords, slotServerOf } from './follow-records.ts';
+import { exclusionsOf, FollowRecords, mayResume, slotServerOf } from './follow-records.ts';
 import { describeFinding, type FollowParts, type FollowRun, targetDatabase } from './follow-run.ts';
 import { type PlannedCopy, replaceTimeline } from './new-copy.ts';
 import { platformFacts } from './platform-facts.ts';
@@ -40,10 +46,14 @@ import { addLibraries, startJobs } from './source-libraries.ts';
 const CLUSTER_VERSION = 8;
 const OLD_SOURCE_TIMEOUT_MS = 10_000;
 
+type CopyRequest = Omit<CheckRequest, 'slot'>;
+
 export class Follows {
   readonly records: FollowRecords;
   readonly reconciler: FollowReconciler;
   readonly #parts: FollowParts;
+  /** The name of the next slot, by the source's database, so that a check can print configuration that names it. */
+  readonly #nextSlots = new Map<string, string>();
 
   constructor(parts: FollowParts) {
     this.#parts = parts;
@@ -160,6 +170,10 @@ export class Follows {
       // A promoted standby can have a copy of a logical slot.
       const isCopy = row.method === 'logical' && holder !== undefined && isOtherServer(holder, server);
       const isSameServer = !isMoved || (before ? before.instance === server.instance : hasSlot && !isCopy);
+      if (row.stopped_at === null ? isMoved || !isSameServer : mayResume(row)) {
+        const { checkWalLimit } = await import('../../follow/check/check.ts');
+        requireAccepted(findingRisks(await checkWalLimit(connection)));
+      }
       return this.reconciler.changeSource(row.id, { source: { connection, label }, server, isSameServer, hasSlot });
     });
   }
@@ -292,23 +306,34 @@ export class Follows {
     return { row, branch };
   }
 
-  async #check(request: CheckRequest): Promise<CheckResult> {
+  async #check(request: CopyRequest): Promise<CheckResult & { slotName: string }> {
     const { checkSource } = await import('../../follow/check/check.ts');
-    return checkSource(request, platformFacts(this.#parts.context));
+    const { context } = this.#parts;
+    const database = request.source['dbname']!;
+    const name = this.#nextSlots.get(database) ?? newSlotName();
+    this.#nextSlots.set(database, name);
+    const slot = { name, ownerEpoch: context.ownership?.epoch ?? 0 };
+    return { ...(await checkSource({ ...request, slot }, platformFacts(context))), slotName: name };
+  }
+
+  /** Returns `name` to only one of the requests whose checks have printed it. */
+  #takeSlotName(database: string, name: string): string {
+    return this.#nextSlots.get(database) === name && this.#nextSlots.delete(database) ? name : newSlotName();
   }
 
   /** Runs the check. Throws `bad-request` with its obstacles if no method is possible. */
-  async #plan(request: CheckRequest): Promise<{ copy: PlannedCopy; report: FollowCheck }> {
-    const { report, exclusions, released, libraries: needed } = await this.#check(request);
+  async #plan(request: CopyRequest): Promise<{ copy: PlannedCopy; report: FollowCheck }> {
+    const { report, exclusions, released, libraries: needed, slotName } = await this.#check(request);
     if (report.method === undefined) {
       const obstacles = report.methods[0]!.findings.filter(({ kind }) => kind === 'obstacle');
       const reasons = obstacles.map(describeFinding);
       throw new StrataError('bad-request', `cannot follow ${report.source}: ${reasons.join('; ')}`);
     }
     const why = 'was excluded under another name, schema or parent, and would now be copied: exclude it too';
-    requireAccepted(
-      released.map((subject) => ({ name: 'accept_included', subject, message: `table ${subject} ${why}` })),
-    );
+    requireAccepted([
+      ...released.map((subject): Risk => ({ name: 'accept_included', subject, message: `table ${subject} ${why}` })),
+      ...findingRisks(report.methods.find(({ method }) => method === report.method)!.findings),
+    ]);
     const source = { connection: request.source, label: report.source };
     const pgVersion = report.pg_version!;
     const pgBuild = report.pg_build ?? null;
@@ -316,7 +341,8 @@ export class Follows {
     const available = needed.length === 0 ? [] : await computeAdmin.preloadLibraries(pgVersion, pgBuild);
     const libraries = needed.filter((name) => available.some((each) => each.name === name));
     const database = targetDatabase(report.method, request.source);
-    return { copy: { method: report.method, source, exclusions, pgVersion, pgBuild, database, libraries }, report };
+    const copy = { method: report.method, source, exclusions, pgVersion, pgBuild, database, libraries };
+    return { copy: { ...copy, slotName: this.#takeSlotName(request.source['dbname']!, slotName) }, report };
   }
 }
 
@@ -337,7 +363,15 @@ export function noteRisks(notes: readonly string[]): Risk[] {
   return notes.map((note) => ({ name: 'accept_notes', subject: note, message: `the cutover has a note: ${note}` }));
 }
 
-async function checkRequestOf(request: FollowCheckRequest): Promise<CheckRequest> {
+function findingRisks(findings: readonly FollowFinding[]): Risk[] {
+  return findings.flatMap((each) => (each.risk ? { name: each.risk, message: describeFinding(each) } : []));
+}
+
+function newSlotName(): string {
+  return `strata_${randomBytes(8).toString('hex')}`;
+}
+
+async function checkRequestOf(request: FollowCheckRequest): Promise<CopyRequest> {
   const { readSourceConnection } = await loadSourceCode();
   const source = readSourceConnection(request.connection_string, request.certificates);
   return {

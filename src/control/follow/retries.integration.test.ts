@@ -36,7 +36,7 @@ test('the slot is dropped only if following keeps failing and the slot retains m
 });
 
 test('following stops if its first copy keeps failing after partial progress', { timeout: 60_000 }, async () => {
-  await using source = await FollowedSource.create();
+  await using source = await FollowedSource.create({ settings: { max_slot_wal_keep_size: '-1' } });
   await source.sql(`SELECT pg_create_physical_replication_slot('strata_test', true)`);
   await source.sql('CREATE TABLE filler AS SELECT generate_series(1, 50000) AS n');
   const run: Follower['run'] = async (_spec, observer) => {

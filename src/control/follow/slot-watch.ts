@@ -32,8 +32,8 @@ export class SlotWatch implements SlotView {
   /** Called while the engine must not run: it would be a synchronous standby, or read another platform's slot. */
   onObstacle: (problem: string) => void = () => {};
   readonly #context: ControlContext;
-  /** The sessions that have tried to place the marker. A failure is not repeated, because the source logs each. */
-  readonly #marking = new WeakSet<Client>();
+  /** The sessions that could not place the marker. A failure is not repeated, because the source logs each. */
+  readonly #unmarked = new WeakSet<Client>();
   readonly #id: string;
   readonly #records: FollowRecords;
   readonly #leftovers: LeftoverSlots;
@@ -128,10 +128,9 @@ export class SlotWatch implements SlotView {
     const { markOwner, readOwner } = await loadSourceCode();
     // A slot that an earlier platform has had needs a marker (follow/source/owner-marker.ts).
     const isInherited = new Settings(this.#context.metadata).get('inherited-slots')?.split(',').includes(this.#id);
-    // The recovery may not have reached the source, and a marker does not survive a failover.
-    if (isInherited && hasSlot && !this.#marking.has(session)) {
-      this.#marking.add(session);
-      await markOwner(session, this.#id, epoch).catch(() => {});
+    // The recovery may not have reached the source, a marker does not survive a failover, and Patroni can drop it.
+    if (isInherited && hasSlot && !this.#unmarked.has(session)) {
+      await markOwner(session, this.#id, epoch).catch(() => this.#unmarked.add(session));
     }
     const atMs = performance.now();
     this.isTakenOver = (await readOwner(session, this.#id)) > epoch;

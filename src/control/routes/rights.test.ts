@@ -194,6 +194,7 @@ test("doctor, imports and the audit log show a restricted branch's errors to no 
   metadata.run(db.updateTable('operations').set(stuck).where('branch_id', '=', main.branch));
   const copy = { source: { connection: {}, label: 'source' }, exclusions: { schemas: [], tables: [], extensions: [] } };
   const { id } = control.follows.records.insert(control.branches.get(project, main.branch), {
+    slotName: 'strata_0123456789abcdef',
     ...copy,
     method: 'logical',
   });

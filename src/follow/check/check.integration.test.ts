@@ -18,13 +18,14 @@ const PLATFORM: PlatformFacts = {
 let source: FollowedSource;
 
 before(async () => {
-  source = await FollowedSource.create();
+  source = await FollowedSource.create({ settings: { max_slot_wal_keep_size: '-1' } });
   await source.sql('CREATE TABLE orders (id serial PRIMARY KEY); CREATE EXTENSION citext');
 });
 after(() => source?.[Symbol.asyncDispose]());
 
 async function check(asked: Partial<CheckRequest> = {}, url = source.url()) {
-  const request = { method: 'logical', pgVersion: undefined, exclusions: {}, ...asked } as const;
+  const slot = { name: 'strata_next', ownerEpoch: 4 };
+  const request = { method: 'logical', pgVersion: undefined, exclusions: {}, slot, ...asked } as const;
   const { report, exclusions } = await checkSource({ ...request, source: readSourceConnection(url) }, PLATFORM);
   const lines = report.methods.flatMap(({ findings }) => findings.map((f) => `${f.kind}: ${f.message} -> ${f.fix}`));
   return { report, exclusions, text: lines.join('\n') };
@@ -38,6 +39,8 @@ test("the source check warns if the slot's WAL retention is unlimited, and write
   const { report, text } = await check({ method: undefined });
   assert.deepEqual([report.method, report.provider, report.pg_version], ['logical', 'Amazon RDS', 17]);
   assert.match(text, /warning: max_slot_wal_keep_size is unlimited.*DB parameter group/);
+  assert(report.methods.every(({ findings }) => findings.some(({ risk }) => risk === 'accept_unlimited_wal')));
+  assert.doesNotMatch(text, /Patroni/);
   assert.equal(await source.sql(nextXid), before);
   assert.deepEqual(await source.replicationObjects(), []);
 });
@@ -146,6 +149,28 @@ test("missing settings and privileges are explained in each provider's terms", a
     assert.match(text, /max_slot_wal_keep_size is only 1/);
     assert.equal(/test_decoding, which .* does not document/.test(text), /azure|supabase/.test(role), text);
   }
+});
+
+test('the check recognizes Patroni, and prints the configuration that keeps the slot and its markers', async () => {
+  await source.postgres.stop();
+  await source.start({ wal_level: 'replica', cluster_name: 'shop' });
+  assert.doesNotMatch((await check()).text, /patroni/i);
+  await asSuperuser('ALTER ROLE app REPLICATION');
+  await (await source.connect('postgres', 'postgres')).query(`SET application_name = 'Patroni heartbeat'`);
+  const { text } = await check({ method: undefined });
+  assert.match(
+    text,
+    /not logical -> run "patronictl edit-config shop --pg wal_level=logical", and "patronictl restart/,
+  );
+  assert.match(text, /unlimited.* run "patronictl edit-config shop --pg max_slot_wal_keep_size=20480"$/m);
+  const markers = [5, 6, 7].map((epoch) => ({ name: `strata_next_owner_${epoch}` }));
+  assert.deepEqual(
+    Array.from(text.matchAll(/ignore_slots: (.*)/g), ([, list]) => JSON.parse(list!) as unknown),
+    [
+      [{ type: 'logical', database: 'shop', plugin: 'test_decoding' }, ...markers],
+      [{ name: 'strata_next' }, ...markers],
+    ],
+  );
 });
 
 test('errors of the source check name the problem, and never contain the password', async () => {

@@ -21,10 +21,18 @@ import { dependentFindings, followedTables, logicalFindings, longSnapshotFinding
 import { momentFindings } from './moment-findings.ts';
 import { type ObjectCheck, objectFindings } from './object-findings.ts';
 import { ADVICE, isKnownService, poolerProviderOf, PROVIDER_NAMES } from './providers.ts';
-import { slotFindings } from './slot-findings.ts';
-import { OLDEST_MAJOR, readDependents, readFacts, readWholeRelations, type SourceFacts } from './source-facts.ts';
+import { patroniFindings, type PlannedSlot, slotFindings, unlimitedWalFindings } from './slot-findings.ts';
+import {
+  OLDEST_MAJOR,
+  readDependents,
+  readFacts,
+  readServerFacts,
+  readWholeRelations,
+  type SourceFacts,
+} from './source-facts.ts';
 
 export interface CheckRequest extends ExclusionRequest {
+  readonly slot: PlannedSlot;
   /** The requested replication method. If undefined, the logical method is preferred. */
   readonly method: FollowMethod | undefined;
   /** The branch's Postgres version. Undefined means the source's, or else the oldest later one. */
@@ -82,6 +90,7 @@ export async function checkSource(request: CheckRequest, platform: PlatformFacts
     }),
     physical: (build: Candidate) => physical(request, facts, build),
   };
+  const ofSlot = [...(await unlimitedWalFindings(source, facts)), ...slotFindings(facts)];
   const fits = new Map<FollowMethod, Fit>();
   const asked = request.method === undefined ? (['logical', 'physical'] as const) : [request.method];
   const methods = await Promise.all(
@@ -98,7 +107,7 @@ export async function checkSource(request: CheckRequest, platform: PlatformFacts
         method,
         is_possible: isPossible,
         creates: CREATED[method],
-        findings: [...findings, ...slotFindings(facts)],
+        findings: [...findings, ...ofSlot, ...patroniFindings(facts, method, request.slot)],
       };
     }),
   );
@@ -116,6 +125,11 @@ export async function checkSource(request: CheckRequest, platform: PlatformFacts
     role_sql: dedicatedRoleSql(facts, followedTables(facts, leftOut)),
   };
   return { report, ...resolved, libraries };
+}
+
+/** The part of the check that applies when a slot moves to another server. */
+export async function checkWalLimit(source: SourceConnection): Promise<FollowFinding[]> {
+  return unlimitedWalFindings(source, await readServerFacts(source));
 }
 
 /** Returns `kept` if it has no obstacles, or else the first build with the fewest obstacles and then warnings. */

@@ -10,7 +10,7 @@ import {
   synchronousStandbyProblem,
 } from '../source/synchronous-standbys.ts';
 import { ownersOf } from './dedicated-role.ts';
-import { ADVICE, DOCUMENTS_THE_PLUGIN, isKnownService, PROVIDER_NAMES } from './providers.ts';
+import { adviceFor, DOCUMENTS_THE_PLUGIN, isKnownService, PROVIDER_NAMES } from './providers.ts';
 import type { Dependent, SourceFacts, SourceTable, WholeRelation } from './source-facts.ts';
 
 /** What the Postgres of the new branch offers. */
@@ -96,7 +96,7 @@ export function* longSnapshotFindings(relations: readonly WholeRelation[]): Gene
 }
 
 function* serverFindings(facts: SourceFacts): Generator<FollowFinding> {
-  const advice = ADVICE[facts.provider];
+  const advice = adviceFor(facts);
   const { replicationError: error, slotCount, slotsMax } = facts;
   if (facts.isStandby) {
     yield obstacle('the server is a standby, which the logical method cannot follow', 'connect to its primary');

@@ -1,4 +1,5 @@
 /** How to change a setting or grant a privilege, in the terms of each provider's documentation. */
+import { quoteForShell } from '../../base/format.ts';
 
 export const PROVIDER_NAMES = {
   rds: 'Amazon RDS',
@@ -33,6 +34,14 @@ export const PROVIDER_SQL = `CASE
   WHEN current_setting('neon.tenant_id', true) IS NOT NULL THEN 'neon'
   WHEN current_setting('is_superuser')::bool THEN 'own'
   ELSE 'other' END`;
+
+/**
+ * An SQL expression for the name of the Patroni cluster that the server belongs to, or null. Patroni keeps a session
+ * open, and its command line for Postgres shows it while it is stopped.
+ */
+export const PATRONI_SQL = `(SELECT setting FROM pg_settings WHERE name = 'cluster_name' AND setting <> '' AND (
+  EXISTS (SELECT FROM pg_stat_activity WHERE application_name ~ '^Patroni')
+  OR source = 'command line' AND (SELECT source FROM pg_settings WHERE name = 'wal_log_hints') = 'command line'))`;
 
 /** The providers whose documentation names the output plugin test_decoding. */
 export const DOCUMENTS_THE_PLUGIN: readonly Provider[] = ['rds', 'aurora', 'cloud-sql'];
@@ -104,6 +113,17 @@ export const ADVICE: Readonly<Record<Provider, Advice>> = {
     connectDirectly: OWN.connectDirectly,
   },
 };
+
+/** Patroni puts some settings on Postgres' command line, where `ALTER SYSTEM` cannot change them. */
+export function adviceFor(server: { readonly provider: Provider; readonly patroniCluster: string | null }): Advice {
+  const { provider, patroniCluster } = server;
+  if (patroniCluster === null || isKnownService(provider)) return ADVICE[provider];
+  const cluster = quoteForShell(patroniCluster);
+  const set: Advice['set'] = (name, value) =>
+    `run "patronictl edit-config ${cluster} --pg ${name}=${value}"` +
+    (name === 'max_slot_wal_keep_size' ? '' : `, and "patronictl restart ${cluster}"`);
+  return { ...OWN, set, enableLogical: set('wal_level', 'logical') };
+}
 
 /** Returns the provider if the host name is that of its connection pooler. */
 export function poolerProviderOf(host: string): Provider | undefined {

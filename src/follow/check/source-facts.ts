@@ -8,7 +8,7 @@ import { type Collation, DATABASE_COLLATION, USED_COLLATIONS, type UsedCollation
 import { connectToSource, glance, readCatalogs } from '../source/connect.ts';
 import { listSlots } from '../source/source-objects.ts';
 import { AWAITED_STANDBYS } from '../source/synchronous-standbys.ts';
-import { type Provider, PROVIDER_SQL } from './providers.ts';
+import { PATRONI_SQL, type Provider, PROVIDER_SQL } from './providers.ts';
 
 export interface SourceTable {
   readonly schema: string;
@@ -28,8 +28,14 @@ export interface SourceTable {
   readonly owner: string;
 }
 
-export interface SourceFacts {
+export interface ServerFacts {
   readonly provider: Provider;
+  readonly patroniCluster: string | null;
+  /** `max_slot_wal_keep_size`. Negative if there is no limit. */
+  readonly slotLimitBytes: number;
+}
+
+export interface SourceFacts extends ServerFacts {
   readonly major: number;
   /** The name of the connected role, as a quoted identifier. */
   readonly role: string;
@@ -49,8 +55,6 @@ export interface SourceFacts {
   /** The lower of the role's and the database's connection limits, and what they and the server's limit leave free. */
   readonly connectionLimit: number | null;
   readonly freeConnections: number;
-  /** `max_slot_wal_keep_size`. Negative if there is no limit. */
-  readonly slotLimitBytes: number;
   /** The slots of any Strata platform that nothing reads. */
   readonly idleSlots: readonly string[];
   readonly awaitedStandbys: readonly string[];
@@ -106,9 +110,12 @@ const CONNECTION_LIMITS = `(
       WHERE datname = current_database()
   ) AS limits (allowed, used) WHERE allowed >= 0 AND NOT current_setting('is_superuser')::bool`;
 
+const SERVER_FACTS = `${PROVIDER_SQL} AS provider, ${PATRONI_SQL} AS "patroniCluster",
+  pg_size_bytes(current_setting('max_slot_wal_keep_size'))::float8 AS "slotLimitBytes"`;
+
 // From Postgres 19 on, which has `effective_wal_level`, creating a slot enables logical decoding.
 const FACTS = `
-  SELECT pg_backend_pid() AS pid, ${PROVIDER_SQL} AS provider,
+  SELECT pg_backend_pid() AS pid, ${SERVER_FACTS},
     quote_ident(current_user) AS role, pg_is_in_recovery() AS "isStandby",
     current_setting('wal_level') AS "walLevel", current_setting('application_name') AS "applicationName",
     current_setting('synchronous_standby_names') AS "synchronousStandbys",
@@ -123,7 +130,6 @@ const FACTS = `
     (SELECT min(allowed) FROM ${CONNECTION_LIMITS}) AS "connectionLimit",
     least((SELECT min(allowed - used) FROM ${CONNECTION_LIMITS}), current_setting('max_connections')::int
       - current_setting('superuser_reserved_connections')::int - (${OTHER_SESSIONS}))::int AS "freeConnections",
-    pg_size_bytes(current_setting('max_slot_wal_keep_size'))::float8 AS "slotLimitBytes",
     ${AWAITED_STANDBYS} AS "awaitedStandbys", EXISTS (SELECT FROM pg_largeobject_metadata) AS "hasLargeObjects",
     (SELECT to_json(c) FROM (SELECT ${DATABASE_COLLATION} FROM pg_database AS d) AS c
       WHERE name = current_database()) AS database,
@@ -150,6 +156,10 @@ export async function readFacts(source: SourceConnection): Promise<SourceFacts |
     const isProxied = pid !== (client as Client & { processID: number }).processID;
     return { ...facts, major, isProxied, idleSlots, ...(await tryReplication(source, facts.isStandby)) };
   });
+}
+
+export function readServerFacts(source: SourceConnection): Promise<ServerFacts> {
+  return readCatalogs(source, async (client) => (await client.query<ServerFacts>(`SELECT ${SERVER_FACTS}`)).rows[0]!);
 }
 
 /** An object that is left out because it depends on an excluded one. For a table, `identity` is its qualified name. */

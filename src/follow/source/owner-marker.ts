@@ -12,6 +12,10 @@ export const MARKED_EPOCH = `substring(slot_name FROM '_owner_([0-9]{1,9})$')::i
 
 const SLOTS = 'FROM pg_replication_slots WHERE starts_with(slot_name, $1)';
 
+export function markerName(name: string, epoch: number): string {
+  return `${name}_owner_${epoch}`;
+}
+
 /** Returns 0 if the slot has no marker. */
 export async function readOwner(client: Client, name: string): Promise<number> {
   const { rows } = await client.query<{ epoch: number | null }>(`SELECT max(${MARKED_EPOCH}) AS epoch ${SLOTS}`, [
@@ -23,7 +27,7 @@ export async function readOwner(client: Client, name: string): Promise<number> {
 /** Does nothing if the server lacks the slot, or has a marker of this epoch or a later one. */
 export async function markOwner(client: Client, name: string, epoch: number): Promise<void> {
   if ((await readOwner(client, name)) >= epoch) return;
-  const marker = `${name}_owner_${epoch}`;
+  const marker = markerName(name, epoch);
   const dropEarlier = `SELECT pg_drop_replication_slot(slot_name) ${SLOTS} AND ${MARKED_EPOCH} < $2`;
   if (!(await hasFreeSlot(client))) await client.query(dropEarlier, [name, epoch]);
   await client.query(`SELECT pg_create_physical_replication_slot($2) ${SLOTS} LIMIT 1`, [name, marker]);

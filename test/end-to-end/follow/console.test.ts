@@ -15,6 +15,8 @@ test(
     const [platform, browser] = await Promise.all([TestPlatform.start(), launchBrowser()]);
     context.after(() => browser.close().then(() => platform.destroy()));
     await using source = await FollowedSource.create();
+    await source.sql('ALTER SYSTEM SET max_slot_wal_keep_size = -1', 'postgres');
+    await source.sql('SELECT pg_reload_conf()', 'postgres');
     await source.sql('CREATE TABLE orders (id int PRIMARY KEY); CREATE TABLE log (line text)');
     await source.sql('CREATE SCHEMA auth; CREATE TABLE auth.users (id int PRIMARY KEY)', 'postgres');
     const problems: string[] = [];
@@ -35,8 +37,10 @@ test(
     await assertReadable(page, 'Follow check');
     await button('Check the source').click();
     await page.getByText('max_slot_wal_keep_size is unlimited').waitFor();
-    assert.deepEqual(await source.replicationObjects(), []);
     await button('Follow').click();
+    await page.getByRole('checkbox', { name: /can fill its disk/ }).check();
+    assert.deepEqual(await source.replicationObjects(), []);
+    await button('Accept and continue').click();
     await page
       .getByRole('region', { name: 'Health' })
       .getByText(/^prod: Following, .* behind/)
@@ -54,7 +58,7 @@ test(
     await page.getByText(/Could not clean up in .*pg_drop_replication_slot/).waitFor();
     await status.waitFor({ state: 'detached' });
 
-    await source.start();
+    await source.start({ max_slot_wal_keep_size: '20GB' });
     await source.sql('DROP ROLE rds_superuser', 'postgres');
     const follow = await PhysicalFollow.start(onOneMachine(platform), source.url(), 'moved');
     await follow.catchUp(source);

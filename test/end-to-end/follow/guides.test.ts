@@ -4,7 +4,7 @@ import { execFile } from 'node:child_process';
 import { after, before, test } from 'node:test';
 import { promisify } from 'node:util';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
-import { TestPlatform } from '../../harness/platform.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { REPOSITORY, shellBlocks } from '../../harness/shell-blocks.ts';
 import { failure } from './followed-platform.ts';
 
@@ -30,7 +30,7 @@ async function run(blocks: readonly string[]): Promise<string> {
 
 test('the guide to following works as written: it branches a source, and leaves nothing behind in it', async () => {
   const output = await run(shellBlocks('docs/guides/follow.md'));
-  assert.match(output, /warning: max_slot_wal_keep_size is unlimited.*follows app@127.*\b41\b.*is writable/s);
+  assert.match(output, /logical method: possible.*follows app@127.*\b41\b.*is writable/s);
   assert.match(output, /no identity +public.log is read again/);
   assert.deepEqual(await source.replicationObjects(), []);
 });
@@ -47,6 +47,40 @@ test('the guide to migrating loses no write, and its cutover waits while the sou
   const sql = `INSERT INTO orders (item) VALUES ('new') RETURNING id > 42; SELECT count(*) FROM orders; TABLE log`;
   assert.equal(await platform.psql(sql, /^postgresql:.*$/m.exec(output)![0]), 't\n43\nlast');
   assert.deepEqual(await source.replicationObjects(), []);
+});
+
+test('a source without a limit on WAL is followed or copied again only with consent, or after the fix', async () => {
+  await using open = await FollowedSource.create();
+  const asSuperuser = async (...statements: string[]) => {
+    for (const sql of statements) await open.sql(sql, 'postgres');
+  };
+  const limitIs = (value: string) =>
+    waitUntil(async () => (await open.sql('SHOW max_slot_wal_keep_size')) === value, `the limit is ${value}`);
+  await asSuperuser(
+    'DROP ROLE rds_superuser',
+    'ALTER SYSTEM SET max_slot_wal_keep_size = -1',
+    'SELECT pg_reload_conf()',
+  );
+  await limitIs('-1');
+  const follow = (url: string) => ['follow', '--yes', '--from', url, '--name', 'open', '--method', 'physical'];
+  const rejection = /can fill its disk.*repeat the command with --accept-unlimited-wal/s;
+  const output = await failure(platform.cli(follow(open.url())));
+  assert.match(output, rejection);
+  const both = source.url().replace('/shop', `,127.0.0.1:${open.port}/shop`);
+  assert.match(await failure(platform.cli(follow(both))), new RegExp(`unlimited on 127.0.0.1:${open.port}: `));
+  assert.doesNotMatch((await platform.cli(['projects', 'list'])).stdout, /\bopen\b/);
+  assert.deepEqual(await open.replicationObjects(), []);
+
+  await platform.cli([...follow(open.url()), '--accept-unlimited-wal']);
+  const slots = await open.replicationObjects();
+  await platform.cli(['follow', 'update', 'open', '--from', open.url()]);
+  const moved = open.url().replace('/shop', `,127.0.0.1:${source.port}/shop`);
+  assert.match(await failure(platform.cli(['follow', 'update', 'open', '--from', moved])), rejection);
+  assert.match(await failure(platform.cli(['follow', 'copy', 'open'])), rejection);
+  assert.deepEqual(await open.replicationObjects(), slots);
+  await asSuperuser(.../"(ALTER SYSTEM .*?)", and "(.*?)"/.exec(output)!.slice(1));
+  await limitIs('20GB');
+  await platform.cli(['follow', 'copy', 'open', '--no-wait']);
 });
 
 test('the check before following detects that the source address is a connection pooler', async () => {

@@ -2,6 +2,8 @@
  * A stock Postgres for Strata to follow. It listens on loopback, and requires a password. Its database `shop` belongs
  * to the role `app`, which has only the privileges of the master user of Amazon RDS.
  */
+import { appendFileSync } from 'node:fs';
+import { join } from 'node:path';
 import type { Client } from 'pg';
 import { unusedPort } from '../platform.ts';
 import { VanillaPostgres } from '../vanilla.ts';
@@ -37,6 +39,8 @@ export class FollowedSource implements AsyncDisposable {
     const source = new FollowedSource(new VanillaPostgres(version, undefined, pgBinDir), await unusedPort(), settings);
     await source.postgres.initdb(initdbArgs);
     source.postgres.write('pg_hba.conf', HBA);
+    // In this file, both `settings` and ALTER SYSTEM can override the limit, and standbys inherit it.
+    appendFileSync(join(source.postgres.dataDir, 'postgresql.conf'), 'max_slot_wal_keep_size = 1TB\n');
     await source.start();
     const admin = await source.connect('postgres', 'postgres');
     await admin.query(`CREATE ROLE rds_superuser; GRANT pg_monitor, pg_signal_backend TO rds_superuser;

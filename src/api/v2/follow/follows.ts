@@ -41,7 +41,16 @@ const followRequest = exactObject({ ...checkFields, name: displayName, restricte
 ]);
 export type FollowRequest = Static<typeof followRequest>;
 
-const finding = record({ kind: enumOf('obstacle', 'warning'), message: text }, { fix: text });
+const finding = record(
+  { kind: enumOf('obstacle', 'warning'), message: text },
+  {
+    fix: text,
+    risk: described(
+      enumOf('accept_unlimited_wal'),
+      'The risk that a request must accept to follow despite this warning',
+    ),
+  },
+);
 
 const check = record(
   {
