@@ -3,6 +3,7 @@
  * Postgres connection string, each path gets its own schema in that database.
  */
 import assert from 'node:assert/strict';
+import { existsSync, readFileSync, writeFileSync } from 'node:fs';
 import { Client } from 'pg';
 import { withDefaults } from '../src/pg-tools/source/connection-defaults.ts';
 import { readConnectionString } from '../src/pg-tools/source/connection-string.ts';
@@ -12,6 +13,7 @@ import { PostgresDatabase } from '../src/control/metadata/postgres-database.ts';
 const url = process.env['STRATA_TEST_STATE'];
 const freeSchemas: string[] = [];
 const schemas = new Map<string, string>();
+let migrated: Buffer | undefined;
 
 /**
  * Creates schemas in advance. The test runner calls this first, because opening the metadata database is synchronous
@@ -22,11 +24,22 @@ export async function prepareSchemas(connectionString: string): Promise<void> {
 }
 
 export function openMetadata(path: string): Metadata {
-  if (url === undefined) return Metadata.open(path);
+  if (url === undefined) return openFile(path);
   const schema = schemas.get(path) ?? freeSchemas.pop();
   assert(schema !== undefined, 'no schema is left: run the tests with test/run, which creates them');
   schemas.set(path, schema);
   return new Metadata(openPostgres(url, schema), path);
+}
+
+/** Copies the first new database of the process, because its migrations cost more than most tests. */
+function openFile(path: string): Metadata {
+  if (existsSync(path)) return Metadata.open(path);
+  if (migrated === undefined) {
+    Metadata.open(path).close();
+    migrated = readFileSync(path);
+  }
+  writeFileSync(path, migrated, { mode: 0o600 });
+  return Metadata.open(path);
 }
 
 export function openPostgres(connectionString: string, schema: string, onLost?: (reason: string) => void) {

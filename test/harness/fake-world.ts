@@ -675,7 +675,7 @@ export class World {
   readonly computes = new FakeComputes();
   readonly shards = new FakeShards(this.computes.specs, (id, change) => this.computes.changeCatalog(id, change));
   readonly masker = new FakeMasker(this.computes, (timelineId) => this.storage.commit(timelineId, this.nowMs * 1000));
-  readonly dataDirectory = mkdtempSync(join(tmpdir(), 'strata-control-'));
+  readonly dataDirectory = mkdtempSync(join(process.env['STRATA_TEST_SCRATCH'] ?? tmpdir(), 'strata-control-'));
   nowMs = Date.UTC(2026, 0, 31, 12);
   metadata = openMetadata(join(this.dataDirectory, STATE_FILE_NAME));
   readonly #log = createLog({ name: 'test', level: 'silent' });

@@ -1,10 +1,11 @@
 import assert from 'node:assert/strict';
-import { after, test } from 'node:test';
+import { after, before, test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
 import { fails, World } from '../../../test/harness/fake-world.ts';
 import type { JobRefs } from '../../api/jobs/job.ts';
 import { JOB_KINDS, type JobKind } from '../../api/jobs/job-kinds.ts';
 import { restoreBranch } from '../history/restores.ts';
+import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 
 // The rules of docs/operations/jobs.md, stated independently of the table.
 const REPLACING = ['restore', 'finalize_restore', 'schema_reset', 'upgrade', 'fast_forward', 'cutover'];
@@ -13,13 +14,21 @@ const RESHARDING = ['shard_init', 'shard_remove', 'shard_split', 'shard_undo'];
 const MERGING = ['merge', 'merge_script', 'fast_forward'];
 const KINDS = Object.keys(JOB_KINDS) as JobKind[];
 
-const world = new World();
+let world: World;
+let control: World['control'];
+let operations: World['control']['operations'];
+let project: ProjectRow;
+let main: BranchRow, dev: BranchRow;
+let onMain: JobRefs, onDev: JobRefs;
+before(async () => {
+  world = new World();
+  ({ control } = world);
+  ({ operations } = control);
+  ({ project, branch: main } = await control.projects.create({}));
+  ({ branch: dev } = await control.branches.create(project, { name: 'dev' }, []));
+  [onMain, onDev] = [main, dev].map(({ id }) => ({ projectId: project.id, branchId: id })) as [JobRefs, JobRefs];
+});
 after(() => world[Symbol.asyncDispose]());
-const { control } = world;
-const { operations } = control;
-const { project, branch: main } = await control.projects.create({});
-const { branch: dev } = await control.branches.create(project, { name: 'dev' }, []);
-const [onMain, onDev] = [main, dev].map(({ id }) => ({ projectId: project.id, branchId: id })) as [JobRefs, JobRefs];
 
 /** Starts a job whose work lasts until `end` is called. */
 async function start(kind: JobKind, refs: JobRefs) {
