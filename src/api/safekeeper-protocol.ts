@@ -63,9 +63,7 @@ import {
 } from './log-fields.ts';
 
 export const PROTOCOL_MAGIC = 0x53525453; // The safekeeper protocol's magic number: "STRS" in ASCII.
-export const PROTOCOL_VERSIONS: VersionRange = { oldest: 4, newest: 5 };
-/** The first protocol version in which a safekeeper grants leases. */
-export const LEASE_VERSION = 5;
+export const PROTOCOL_VERSIONS: VersionRange = { oldest: 5, newest: 5 };
 
 export const FRAME = {
   hello: 1,
@@ -301,7 +299,7 @@ export function encodeHelloReply(nodeId: number, version = PROTOCOL_VERSIONS.new
 }
 
 export function decodeHelloReply(payload: Buffer): { readonly nodeId: number; readonly version: number } {
-  return { nodeId: payload.readUInt32LE(0), version: payload[4] ?? PROTOCOL_VERSIONS.oldest };
+  return { nodeId: payload.readUInt32LE(0), version: payload.readUInt8(4) };
 }
 
 export function encodeJson(type: number, body: unknown): Buffer {

@@ -27,7 +27,7 @@ import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import { StrataError } from '../base/errors.ts';
 import { isLoopback } from '../base/net/addresses.ts';
 import { Access } from './access/access.ts';
-import { LOGIN_NAMES_CLUSTER_VERSION, PersonalLogins } from './access/personal-logins.ts';
+import { PersonalLogins } from './access/personal-logins.ts';
 import { Branches, purgeProject } from './branches/branches.ts';
 import { SchemaBranches } from './branches/schema-branches.ts';
 import { ApiKeys } from './core/api-keys.ts';
@@ -388,8 +388,7 @@ export class Control implements WakeService, WalKeys {
     const branch = metadata.byId('branches', endpoint.branch_id)!;
     const own = passwordOf(role);
     const holder = own === undefined ? undefined : access && this.personalLogins.holderOf(access, branch);
-    const isNamed =
-      endpoint.type === 'read_only' && clusterVersionObstacle(metadata, LOGIN_NAMES_CLUSTER_VERSION) === undefined;
+    const isNamed = endpoint.type === 'read_only' && clusterVersionObstacle(metadata) === undefined;
     return {
       user: formatLoginName({ role: role.name, holder, endpointId: isNamed ? endpoint.id : undefined }),
       password: holder === undefined ? own : this.personalLogins.issue(access!, holder, branch, role),

@@ -57,7 +57,7 @@ export interface PageserverConfig {
    * Present only if the pageserver runs in a Strata cluster. It then serves only the projects that the control plane
    * attaches to it. Requires `remote`.
    */
-  readonly cluster?: { readonly safekeeperGroupSize: number; readonly storesUnseenXid?: () => boolean };
+  readonly cluster?: { readonly safekeeperGroupSize: number };
   /** The directories to search for native libraries. */
   readonly libraryDirs?: readonly string[];
   readonly log: Logger;
@@ -140,7 +140,6 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
     const receiver = new WalReceiver({
       safekeepers,
       groupSize: config.cluster?.safekeeperGroupSize,
-      storesUnseenXid: config.cluster?.storesUnseenXid,
       threads: ingestThreads,
       token: identity,
       timelines,

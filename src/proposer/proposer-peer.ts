@@ -30,7 +30,6 @@ import {
   encodeProposerMessage,
   encodeRelease,
   FRAME,
-  LEASE_VERSION,
   type PageserverFeedback,
 } from '../api/safekeeper-protocol.ts';
 import type { AcceptorState } from '../consensus/acceptor.ts';
@@ -228,20 +227,15 @@ export class ProposerPeer {
   }
 
   askForLease(request: LeaseRequest): void {
-    const { state, index, onLeaseGranted } = this.#options;
+    const { state, index } = this.#options;
     const connection = this.#connection;
     if (connection === undefined || state.peer(index).state !== 'streaming') return;
-    // Safekeepers of release 0.4 do not support leases. Treat such a safekeeper as having granted the lease, so that
-    // the primary keeps serving reads during an upgrade.
-    if (connection.version < LEASE_VERSION) return onLeaseGranted(request);
     this.#owesLease = true;
     connection.write(encodeLease(request));
   }
 
   releaseLease(term: number): void {
-    const connection = this.#connection;
-    if (this.#isAttached && connection !== undefined && connection.version >= LEASE_VERSION)
-      connection.write(encodeRelease(term));
+    if (this.#isAttached) this.#connection?.write(encodeRelease(term));
   }
 
   reconnect(reason: string): void {

@@ -10,7 +10,7 @@ import type { RecoveryReport, RecoveryRequest } from '../api/recovery/report.ts'
 import { pauseForTest } from '../base/process/test-pause.ts';
 import type { StoreAccess } from '../base/store-access.ts';
 import { Metadata, STATE_FILE_NAME } from '../control/metadata/metadata.ts';
-import { clusterVersionObstacle, Settings } from '../control/metadata/settings.ts';
+import { Settings } from '../control/metadata/settings.ts';
 import { type Keys, openKeyring } from '../object-store/encryption/keyring.ts';
 import { type ObjectStore, ObjectStoreError } from '../object-store/object-store.ts';
 import { absoluteLocation, openObjectStore } from '../object-store/open-object-store.ts';
@@ -98,14 +98,14 @@ async function checkStore(
   using scratch = mkdtempDisposableSync(join(dataDirectory, SCRATCH_PREFIX));
   const { damage } = await downloadState(store, keys, scratch.path);
   const metadata = Metadata.open(join(scratch.path, STATE_FILE_NAME));
-  const obstacle = clusterVersionObstacle(metadata, OWNERSHIP_CLUSTER_VERSION);
+  const isFenced = Number(new Settings(metadata).get('cluster-version') ?? Infinity) >= OWNERSHIP_CLUSTER_VERSION;
   try {
     if (!acceptsDamage) rejectDamage([...damage, ...(await checkTimelines(store, metadata))], 'before-claim');
     if (!acceptsTakeover) await rejectSlotsInUse(metadata, scratch.path);
   } finally {
     metadata.close();
   }
-  if (obstacle === undefined || acceptsTakeover) return;
+  if (isFenced || acceptsTakeover) return;
   const problem = "the cluster's upgrade was not finalized, and nodes of an earlier release do not notice a recovery";
   throw new RiskError([{ name: 'accept_takeover', message: `${problem}: stop all nodes first` }]);
 }

@@ -18,7 +18,6 @@ export class FakeShards implements ComputeShards {
    * call that blocks a shard's writes is recorded as `drain`, and one that also blocks its reads as `close`.
    */
   readonly calls: string[] = [];
-  readonly callsOfVersion7 = new Set<string>();
   /** A hook that a test can set. It runs before each call to the fake agent takes effect. */
   before: (name: string, endpointId: string) => void | Promise<void> = () => {};
   /**
@@ -63,12 +62,9 @@ export class FakeShards implements ComputeShards {
     return 2;
   }
 
-  async finishStart(): Promise<void> {
-    this.callsOfVersion7.add('finishStart');
-  }
+  async finishStart(): Promise<void> {}
 
   async referenceCopies(): Promise<ReferenceCopies> {
-    this.callsOfVersion7.add('referenceCopies');
     return { turn: '0', checksums: {} };
   }
 

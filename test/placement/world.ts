@@ -7,11 +7,12 @@
 import assert from 'node:assert/strict';
 import { setImmediate as turn } from 'node:timers/promises';
 import { pino } from 'pino';
+import { LINK_VERSIONS } from '../../src/api/cluster/versions.ts';
 import type { Attachment, StorageRoute } from '../../src/api/cluster/attachments.ts';
 import type { RpcConnection } from '../../src/base/net/rpc-connection.ts';
 import { ClusterNode } from '../../src/cluster/link/cluster-node.ts';
 import { updateHealth } from '../../src/cluster/link/node-health.ts';
-import { LINK_VERSIONS, type ProbeFailure } from '../../src/cluster/link/protocol.ts';
+import type { ProbeFailure } from '../../src/cluster/link/protocol.ts';
 import { AttachmentTable } from '../../src/cluster/pageservers/attachment-table.ts';
 import {
   Attachments,

@@ -1,6 +1,3 @@
-/** The first cluster version whose agents get the stored list of allowed extensions, and check their settings. */
-export const EXTENSIONS_CLUSTER_VERSION = 17;
-
 /** What the operator can allow: an extension, a library, or a library's setting. */
 export const ALLOWED_NAME = /^[\w-]{1,63}(\.\w{1,63}){0,3}$/;
 

@@ -12,9 +12,6 @@ export const BUILD_ORIGINS = ['distribution', 'conda-forge', 'npm', 'image'] as 
  */
 export type PgBuildName = string | null | undefined;
 
-/** The first cluster version whose agents run the build that a compute's specification names. */
-export const BUILDS_CLUSTER_VERSION = 17;
-
 export const BUILD_FEATURES = ['contrib', 'icu', 'lz4', 'zstd', 'xml', 'tls', 'headers', 'clients'] as const;
 export type BuildFeature = (typeof BUILD_FEATURES)[number];
 

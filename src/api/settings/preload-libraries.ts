@@ -21,7 +21,6 @@ export const JOB_SCHEDULER = 'pg_cron';
 export const JOBS_DATABASE = 'cron.database_name';
 /** The endpoint setting, `on` or `off`, with which due jobs wake the endpoint (control/scaling/job-wakes.ts). */
 export const WAKE_FOR_JOBS = 'strata.wake_for_jobs';
-export const JOB_WAKES_CLUSTER_VERSION = 17;
 
 export const PRELOAD_LIBRARIES: readonly Omit<PreloadLibrary, 'version'>[] = [
   { name: STATEMENT_STATISTICS, description: 'Tracks how often each statement runs and how long it takes' },

@@ -10,8 +10,6 @@ export const BASE_BUFFERS_BYTES = 128 * MB;
 export const BUFFERS_BYTES_MIN = 16 * MB;
 /** The largest part of a size's memory, or of a host's memory limit, that users can give to shared buffers. */
 export const BUFFERS_SHARE_MAX = 0.5;
-/** The first cluster version whose roles all know that computes differ in their memory settings. */
-export const TUNING_CLUSTER_VERSION = 16;
 
 /** Parses a value as Postgres does: a number without a unit counts pages. Returns undefined if it is invalid. */
 export function parseBuffers(text: string | undefined): number | undefined {

@@ -4,17 +4,6 @@
  */
 import type { BucketRange, Declaration, ShardSpec, ShardState } from './layout.ts';
 
-/**
- * The cluster version that introduced the agent methods `finishStart` and `referenceCopies`. The control plane must not
- * call them in a multi-host cluster at an earlier version.
- */
-export const SHARD_GUARDS_VERSION = 7;
-/**
- * The cluster version that introduced row diffs and merges on sharded branches. An agent of an earlier version would
- * compare or change only the home shard.
- */
-export const SHARD_COMPARISON_VERSION = 9;
-
 export interface ComputeShards {
   /**
    * Checks the database's schema against the declaration of how its tables are sharded, and stores both in the

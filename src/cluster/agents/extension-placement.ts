@@ -6,11 +6,10 @@
  * readable. If only an agent that is down can have them, the endpoint waits for that agent.
  */
 import type { ComputeSpec } from '../../api/control.ts';
-import { EXTENSIONS_CLUSTER_VERSION } from '../../api/settings/extensions.ts';
 import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
 import type { Metadata } from '../../control/metadata/metadata.ts';
-import { clusterVersionObstacle, Settings } from '../../control/metadata/settings.ts';
+import { Settings } from '../../control/metadata/settings.ts';
 import type { ClusterNode, NodeSession } from '../link/cluster-node.ts';
 import type { AgentService, UsedExtensions } from './agent-service.ts';
 
@@ -47,7 +46,7 @@ export class ExtensionPlacement {
     if (able.length + absent.length < 2) return able;
     const used = this.#filesOf(spec);
     const files = [...new Set([...used, ...(spec.preloadLibraries ?? []).map((name) => `${name}.so`)])];
-    if (files.length === 0 || clusterVersionObstacle(this.#metadata, EXTENSIONS_CLUSTER_VERSION)) return able;
+    if (files.length === 0) return able;
     const missing = await Promise.all(able.map((node) => this.#missingOn(node, spec, files)));
     const lacking = (count: number | undefined) => able.filter((_, index) => missing[index]?.length === count);
     if (lacking(0).length > 0) return lacking(0);

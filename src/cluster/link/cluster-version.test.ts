@@ -1,31 +1,14 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { World } from '../../../test/harness/fake-world.ts';
+import { Settings } from '../../control/metadata/settings.ts';
+import { assertSupported, checkVersion, clusterVersion } from './cluster-version.ts';
 import { MIGRATIONS } from '../../control/metadata/migrations.ts';
 import { emptyDatabase } from '../../control/metadata/postgres-schema.ts';
-import { LINK_VERSIONS } from './protocol.ts';
+import { LINK_VERSIONS } from '../../api/cluster/versions.ts';
 
-/** Maps each cluster version to its metadata schema version. Never change a released entry. */
-const SCHEMAS: Readonly<Record<number, number>> = {
-  1: 31,
-  2: 32,
-  3: 33,
-  4: 33,
-  5: 34,
-  6: 35,
-  7: 35,
-  8: 44,
-  9: 44,
-  10: 48,
-  11: 51,
-  12: 51,
-  13: 51,
-  14: 52,
-  15: 52,
-  16: 52,
-  17: 54,
-  18: 55,
-  19: 62,
-};
+/** Maps each supported cluster version to its metadata schema version. Never change a released entry. */
+const SCHEMAS: Readonly<Record<number, number>> = { 18: 55, 19: 62 };
 
 /**
  * Checks that an older release can run on a newer metadata schema. Returns the incompatible columns: those that `newer`
@@ -54,7 +37,18 @@ test('each new metadata schema migration comes with a new cluster version', () =
 });
 
 test('the previous release can still use the metadata schema after the newest migrations', () => {
-  assert.deepEqual(obstacles(MIGRATIONS.slice(0, SCHEMAS[LINK_VERSIONS.newest - 1]), MIGRATIONS), []);
+  assert.deepEqual(obstacles(MIGRATIONS.slice(0, SCHEMAS[LINK_VERSIONS.oldest]), MIGRATIONS), []);
   const renamed = [...MIGRATIONS, 'ALTER TABLE nodes RENAME host TO address'];
   assert.deepEqual(obstacles(MIGRATIONS, renamed), ['nodes.host TEXT', 'nodes.address TEXT']);
+});
+
+test('the metadata of an older cluster opens, and then admits no node from before the previous release', async () => {
+  await using world = new World();
+  new Settings(world.metadata).set('cluster-version', '7');
+  assertSupported(world.metadata);
+  assert.equal(clusterVersion(world.metadata), LINK_VERSIONS.oldest);
+  assert.throws(
+    () => checkVersion('the agent', { oldest: 2, newest: 7 }, clusterVersion(world.metadata)),
+    /upgrade it/,
+  );
 });

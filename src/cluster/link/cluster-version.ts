@@ -6,7 +6,7 @@ import { StrataError } from '../../base/errors.ts';
 import type { VersionRange } from '../../base/net/versions.ts';
 import { Settings } from '../../control/metadata/settings.ts';
 import type { Metadata } from '../../control/metadata/metadata.ts';
-import { LINK_VERSIONS } from './protocol.ts';
+import { LINK_VERSIONS } from '../../api/cluster/versions.ts';
 
 interface VersionedNode {
   readonly name: string;
@@ -15,21 +15,24 @@ interface VersionedNode {
   readonly session: { readonly versions: VersionRange } | undefined;
 }
 
-/** Returns the stored cluster version. A new cluster starts at the newest version. */
+/**
+ * Returns the cluster version, and stores it. A new cluster starts at the newest version. An older one than this
+ * release supports gets the oldest, which excludes its old nodes.
+ */
 export function clusterVersion(metadata: Metadata): number {
   const settings = new Settings(metadata);
-  const stored = settings.get('cluster-version');
-  if (stored === undefined) settings.set('cluster-version', String(LINK_VERSIONS.newest));
-  return Number(stored ?? LINK_VERSIONS.newest);
+  const version = versionOf(settings);
+  if (settings.get('cluster-version') !== String(version)) settings.set('cluster-version', String(version));
+  return version;
 }
 
-/**
- * Throws if this release does not support the cluster version. The control plane calls it before migrating the
- * metadata.
- */
+/** Throws if the cluster is newer than this release. The control plane calls it before migrating the metadata. */
 export function assertSupported(metadata: Metadata): void {
-  const stored = new Settings(metadata).get('cluster-version');
-  if (stored !== undefined) checkVersion('this control plane', LINK_VERSIONS, Number(stored));
+  checkVersion('this control plane', LINK_VERSIONS, versionOf(new Settings(metadata)));
+}
+
+function versionOf(settings: Settings): number {
+  return Math.max(LINK_VERSIONS.oldest, Number(settings.get('cluster-version') ?? LINK_VERSIONS.newest));
 }
 
 export function checkVersion(who: string, { oldest, newest }: VersionRange, version: number): void {

@@ -6,6 +6,7 @@ import { randomBytes, randomUUID } from 'node:crypto';
 import { EventEmitter, once } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
+import { LINK_VERSIONS } from '../../api/cluster/versions.ts';
 import type { StorageRoute } from '../../api/cluster/attachments.ts';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import type { ServiceAddress } from '../../api/process-config.ts';
@@ -27,7 +28,6 @@ import {
   type Heartbeat,
   HEARTBEAT_MS,
   type HeartbeatReply,
-  LINK_VERSIONS,
   type GroupOrders,
   type ProbeFailure,
   toSafekeeperSet,
@@ -97,7 +97,6 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   #isAnnounced = false;
   #isCaughtUp = false;
   #isEvacuated = false;
-  #clusterVersion = 0;
 
   constructor(options: ControlLinkOptions) {
     super();
@@ -161,11 +160,6 @@ export class ControlLink extends EventEmitter<LinkEvents> {
   /** True once a control plane has learned that this node offers its services, and so can give it work. */
   get isAnnounced(): boolean {
     return this.#isAnnounced;
-  }
-
-  /** For a pageserver, the cluster version, or 0 until the control plane has sent it. */
-  get clusterVersion(): number {
-    return this.#clusterVersion;
   }
 
   /** For a safekeeper, true if it has caught up with its group's WAL at some point since it started. */
@@ -346,7 +340,6 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     if (reply.isCaughtUp === true && !this.#isCaughtUp) this.emit('caughtUp');
     this.#isCaughtUp ||= reply.isCaughtUp === true;
     this.#isEvacuated = reply.isEvacuated === true;
-    this.#clusterVersion = reply.clusterVersion ?? 0;
     this.#follow(reply.safekeeperGroups);
     this.#learn(reply.controlAddresses);
     for (const route of reply.routes ?? []) this.emit('route', route);

@@ -292,6 +292,7 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     const orders = {
       controlAddresses: this.controlAddresses,
       ...(role === 'agent' || role === 'pageserver' ? { safekeeperGroups: this.safekeeperGroups } : {}),
+      // A pageserver of the previous release reads it.
       ...(role === 'pageserver' ? { clusterVersion: clusterVersion(this.#options.metadata) } : {}),
       ...(role === 'agent' ? { routes: this.routesOf(node) } : {}),
       ...(role === 'proxy' && node.health.isEvacuated ? { isEvacuated: true } : {}),

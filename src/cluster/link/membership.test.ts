@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { NodeRow } from '../../control/metadata/metadata.ts';
 import { type Applicant, checkCompatible, countMisses, decideEnrollment } from './membership.ts';
-import { LINK_VERSIONS } from './protocol.ts';
+import { LINK_VERSIONS } from '../../api/cluster/versions.ts';
 
 function applicant(role: Applicant['role'], host: number, disk = `${role} ${host}`): Applicant {
   return { role, host: `10.0.0.${host}`, port: role.length, version: '1', secretHash: disk };

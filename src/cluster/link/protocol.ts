@@ -31,8 +31,6 @@ import { DEFAULT_UPLOAD_INTERVAL_MS, type StoreAccess } from '../../base/store-a
 import type { Credentials } from '../../base/trust/credentials.ts';
 import type { Roster } from '../../base/trust/revocations.ts';
 
-/** The cluster versions that this release supports (cluster-version.ts). CONTRIBUTING.md says when to raise them. */
-export const LINK_VERSIONS: VersionRange = { oldest: 2, newest: 19 };
 export const HEARTBEAT_MS = 1_000;
 /** A node is down after this many consecutive missed heartbeats. Tests on an overloaded machine raise it. */
 export const MISSED_HEARTBEATS_MAX = tunable('MISSED_HEARTBEATS', 5);
@@ -137,7 +135,6 @@ export interface Peer extends ServiceAddress {
 export interface HeartbeatReply extends Partial<Enrollment>, Pick<Orders, 'safekeeperGroups'> {
   /** For an agent: the current pageserver of each project that it has computes for, in case it has missed a change. */
   readonly routes?: readonly StorageRoute[];
-  /** For a pageserver: the cluster version. Releases before 0.5.0 do not send it. */
   readonly clusterVersion?: number;
   /** For a safekeeper: true once it has all WAL that its group had when it joined. */
   readonly isCaughtUp?: boolean;

@@ -9,7 +9,7 @@ import type { PostgresLocation } from '../../control/metadata/leadership.ts';
 import type { Metadata } from '../../control/metadata/metadata.ts';
 import { readSecrets, type Secrets } from '../../orchestration/host/platform-directory.ts';
 import { openMetadata, postgresLocation } from '../../orchestration/host/metadata-location.ts';
-import { assertSupported } from '../link/cluster-version.ts';
+import { assertSupported, clusterVersion } from '../link/cluster-version.ts';
 import { readNodeFile } from '../link/node-file.ts';
 import type { ClusterObjectStore } from '../link/protocol.ts';
 import type { RoleContext } from './role.ts';
@@ -83,6 +83,7 @@ export function openClusterMetadata(
       lost.reject(new StrataError('unavailable', `the metadata database can no longer be used: ${reason}`)),
   });
   cleanup.add(() => metadata.close());
+  clusterVersion(metadata);
   return { metadata, lost: lost.promise };
 }
 

@@ -1,4 +1,5 @@
 /** Lists, checks and removes the nodes of a cluster, for the API. */
+import { LINK_VERSIONS } from '../../api/cluster/versions.ts';
 import type { NodeAdmin } from '../../api/cluster/node-admin.ts';
 import { NODE_ROLES } from '../../api/cluster-options.ts';
 import type { Finding } from '../../api/v2/monitoring.ts';
@@ -13,7 +14,7 @@ import { freeBytes } from '../agents/placement.ts';
 import type { ClusterNode } from '../link/cluster-node.ts';
 import { clusterVersion, finalize } from '../link/cluster-version.ts';
 import type { LinkServer } from '../link/link-server.ts';
-import { formatAddress, LINK_VERSIONS } from '../link/protocol.ts';
+import { formatAddress } from '../link/protocol.ts';
 import type { AttachmentTable } from '../pageservers/attachment-table.ts';
 import type { ClusterPageservers } from '../pageservers/cluster-pageservers.ts';
 import type { ClusterSafekeepers } from '../safekeepers/cluster-safekeepers.ts';

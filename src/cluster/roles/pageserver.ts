@@ -21,7 +21,6 @@ import type { RoleContext, RunningRole } from './role.ts';
 /** Time allowed for moving projects away at shutdown. Any projects left afterwards fail over. */
 const DRAIN_TIMEOUT_MS = 60_000;
 const RETRY_MS = 500;
-const UNSEEN_XID_CLUSTER_VERSION = 8;
 
 export async function startPageserver(options: NodeRunOptions, context: RoleContext): Promise<RunningRole> {
   const node = await openNode(options, context);
@@ -44,7 +43,6 @@ export async function startPageserver(options: NodeRunOptions, context: RoleCont
     safekeepers: safekeepers(),
     cluster: {
       safekeeperGroupSize: SAFEKEEPER_COUNT,
-      storesUnseenXid: () => link.clusterVersion >= UNSEEN_XID_CLUSTER_VERSION,
     },
     identity: link.identity,
     remote: {

@@ -20,8 +20,6 @@ import { GRANT_PREFIX } from './known-passwords.ts';
 import { mayConnect, recordGrant } from './seen-passwords.ts';
 import { isWithdrawnEverywhere } from './withdrawn-passwords.ts';
 
-/** The first cluster version whose proxies understand the suffixes of user names (api/access/login-names.ts). */
-export const LOGIN_NAMES_CLUSTER_VERSION = 19;
 const PASSWORD_LENGTH = 24;
 const USER_ID_LENGTH = 8;
 const CACHED_MAX = 1000;
@@ -42,7 +40,7 @@ export class PersonalLogins {
     const expires = typeof lasting?.expires_at === 'number';
     if (!isProductionHome(branch) || !(expires || dependsOnProvider(metadata, key.user_id))) return undefined;
     if (metadata.byId('projects', branch.project_id)!.store_passwords === 0) return undefined;
-    if (clusterVersionObstacle(metadata, LOGIN_NAMES_CLUSTER_VERSION) !== undefined) return undefined;
+    if (clusterVersionObstacle(metadata) !== undefined) return undefined;
     return lasting === undefined ? `user-${user!.id.slice(0, USER_ID_LENGTH)}` : `key-${lasting.id}`;
   }
 

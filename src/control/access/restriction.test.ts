@@ -2,7 +2,6 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { addBranch, team } from '../../../test/harness/team.ts';
-import { Settings } from '../metadata/settings.ts';
 
 function idOf(answer: Json, field = 'branch'): string {
   return (answer[field] as { id: string }).id;
@@ -42,9 +41,6 @@ test('only maintainers restrict a branch, which is then protected', async () => 
   const changed = await api.ok(200, 'PATCH', `/projects/${project}`, setting);
   assert.equal((changed['project'] as Json)['restricted_branching'], 'developers');
   await addBranch(api, project, {}, developer);
-
-  new Settings(api.world.control.context.metadata).set('cluster-version', '7');
-  await api.refused(409, ['strata cluster finalize'], 'PATCH', path, restrict);
 });
 
 test('a restricted branch that is created with an expiration time is not protected', async () => {

@@ -13,11 +13,8 @@ import { StrataError } from '../../base/errors.ts';
 import type { BranchRow, Metadata, ProjectRow } from '../metadata/metadata.ts';
 import { db, lit } from '../metadata/query.ts';
 import { branchOrSuccessor, restoredIdOf } from './restore-chains.ts';
-import { requireClusterVersion } from '../metadata/settings.ts';
 import { homeOf, isShard } from '../metadata/shard-layouts.ts';
 import { heldBy } from '../metadata/conditions.ts';
-
-const CLUSTER_VERSION = 8;
 
 interface Protection {
   readonly protected?: boolean | undefined;
@@ -110,7 +107,6 @@ export function protectionOf(
     const step = 'also set restricted to false, as "strata branches unrestrict --unprotect" does';
     throw new StrataError('conflict', `a restricted branch is always protected: ${step}`);
   }
-  if (asked.restricted === true) requireClusterVersion(metadata, CLUSTER_VERSION, 'restrict a branch');
   return { protected: isProtected ? 1 : 0, restricted: isRestricted ? 1 : 0 };
 }
 

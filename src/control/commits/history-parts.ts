@@ -10,7 +10,6 @@ import { readableBackupsOf } from '../metadata/conditions.ts';
 import { followOfTimeline, lastFollowOf } from '../metadata/follows.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
 
 export type HistorySource = Pick<BranchParts, 'context' | 'branches'>;
 
@@ -21,13 +20,9 @@ export interface HistoryPart extends HistoryRange {
   readonly headLsn: Lsn;
 }
 
-const HISTORY_CLUSTER_VERSION = 18;
-
 /** Returns the history that has led to the branch's current state. */
 export async function currentHistory({ context, branches }: HistorySource, branch: BranchRow): Promise<HistoryPart> {
   requireAllowed(context.metadata, branch, 'read_history');
-  const obstacle = clusterVersionObstacle(context.metadata, HISTORY_CLUSTER_VERSION);
-  if (obstacle !== undefined) throw new StrataError('conflict', `cannot read the history of a branch: ${obstacle}`);
   const { timeline_id: timelineId } = branch;
   const fromLsn = await branches.points.firstLsn(branch);
   const toLsn = await context.storage.headLsn(timelineId);

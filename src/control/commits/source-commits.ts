@@ -9,7 +9,6 @@ import type { BranchRow } from '../metadata/metadata.ts';
 import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { isMixed, stateAt } from './resolve-commits.ts';
 
-const APPLIED_COMMITS_CLUSTER_VERSION = 19;
 const ZONED_TIME = /(\d{4}-\d\d-\d\d) (\d\d:\d\d:\d\d)(\.\d+)?([+-])(\d\d(?::\d\d){0,2})/g;
 
 /** Returns undefined unless the entry is mixed and has a log. Releases before 0.20.0 wrote none. */
@@ -19,7 +18,7 @@ export async function readApplied(
   { source, lsn }: Commit,
 ): Promise<AppliedCommits | undefined> {
   if (!source?.commitCount || !isMixed(source)) return undefined;
-  if (clusterVersionObstacle(context.metadata, APPLIED_COMMITS_CLUSTER_VERSION) !== undefined) return undefined;
+  if (clusterVersionObstacle(context.metadata) !== undefined) return undefined;
   const only = { timelineId: keeper.timeline_id, fromLsn: lsn - 1, toLsn: lsn, rowsMin: 0, limit: 1 };
   const [listed] = (await context.storage.commits.listCommits({ ...only, order: 'newest' })).commits;
   if (listed === undefined) return undefined;

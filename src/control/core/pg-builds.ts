@@ -2,7 +2,6 @@
 import { isAbsolute } from 'node:path';
 import {
   type BuildFeature,
-  BUILDS_CLUSTER_VERSION,
   choosableBuilds,
   installCommandOfBuild,
   minorOf,
@@ -11,19 +10,18 @@ import {
 import { StrataError } from '../../base/errors.ts';
 import type { Metadata } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
-import { clusterVersionObstacle, requireClusterVersion, Settings } from '../metadata/settings.ts';
+import { Settings } from '../metadata/settings.ts';
 import type { ControlContext } from './context.ts';
 
 type Context = Pick<ControlContext, 'metadata' | 'computeAdmin'>;
 
-/** Lists the builds that the hosts offer. Empty while a cluster has agents that ignore builds. */
+/** Lists the builds that the hosts offer. */
 export async function offeredBuilds(
-  { metadata, computeAdmin }: Context,
+  { computeAdmin }: Context,
   pgVersion?: number,
   ownDirs: string[] = [],
   needsAllHosts = false,
 ) {
-  if (clusterVersionObstacle(metadata, BUILDS_CLUSTER_VERSION) !== undefined) return [];
   return computeAdmin.builds(pgVersion ?? null, ownDirs, needsAllHosts);
 }
 
@@ -46,12 +44,11 @@ export async function chooseBuild(
   wanted: readonly BuildFeature[] = [],
 ): Promise<string | null> {
   const known = await (requested === undefined ? offeredBuilds : knownBuilds)(context, pgVersion);
-  return chooseAmong(context, known, pgVersion, requested, wanted);
+  return chooseAmong(known, pgVersion, requested, wanted);
 }
 
 /** Chooses as `chooseBuild` does, for a caller that has the `known` builds of the major. */
 export function chooseAmong(
-  context: Context,
   known: readonly PgBuild[],
   pgVersion: number,
   requested: string | undefined,
@@ -62,7 +59,6 @@ export function chooseAmong(
     if (builds[0]?.isDefault !== true) return null;
     return (builds.find(({ features }) => wanted.every((each) => features.includes(each))) ?? builds[0]).name;
   }
-  requireClusterVersion(context.metadata, BUILDS_CLUSTER_VERSION, 'choose a build');
   const names = known.filter(({ state }) => state !== 'installable').map(({ name }) => name);
   if (names.includes(requested)) return requested;
   const steps = new Map([

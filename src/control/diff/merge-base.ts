@@ -12,7 +12,6 @@ import type { ControlContext } from '../core/context.ts';
 import { branchPointOf } from '../metadata/branch-versions.ts';
 import { IS_STORED, storedOwnerOf } from '../metadata/conditions.ts';
 import { db } from '../metadata/query.ts';
-import { requireClusterVersion } from '../metadata/settings.ts';
 import { hasTransactionEnded } from './changed-pages.ts';
 import { earlierMerges, renumberingsOf } from './earlier-merges.ts';
 import { type Contents, headOf, isIn, type Merge, MergeGraph } from './merge-graph.ts';
@@ -33,12 +32,6 @@ export type History = Pick<
   | 'earlier'
   | 'counterparts'
 >;
-
-/**
- * The cluster version that is required to merge a schema-only branch. An agent of an earlier version would merge the
- * branch's rows too, instead of only its schema.
- */
-const SCHEMA_ONLY_CLUSTER_VERSION = 8;
 
 interface Candidate {
   readonly point: BranchPoint;
@@ -70,7 +63,6 @@ export async function findBase(
   const inTheirs = graph.contentsOf(headOf(pair.source));
   const sharesRows = [...graph.pastOf(headOf(pair.branch)).keys()].some((timelineId) => inTheirs.has(timelineId));
   const copy = sharesRows ? undefined : branches.points.schemaCopyOf(pair.source);
-  if (copy) requireClusterVersion(metadata, SCHEMA_ONLY_CLUSTER_VERSION, 'merge a schema-only branch');
   const merged = await newestRetained(context, graph, pair, (each) => !isRenumbered(each));
   const isAfterRefresh =
     copy?.init_source === 'masked' && (merged === undefined || merged.owner.init_source === 'masked');

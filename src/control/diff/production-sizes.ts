@@ -15,7 +15,6 @@ import type { DiffParts } from './branch-rows.ts';
 
 type Sizes = ReadonlyMap<string, ProductionTables>;
 
-const TABLE_SIZES_CLUSTER_VERSION = 19;
 const NAMED_MAX = 10;
 const ROWS = 'how long the statements that use it take, or whether its rows let them succeed';
 const VALUES = "whether production's values pass constraints and casts";
@@ -131,7 +130,7 @@ async function readSizes(
   read: readonly ReadTable[],
 ) {
   const { metadata, computeAdmin } = parts.context;
-  const isOld = clusterVersionObstacle(metadata, TABLE_SIZES_CLUSTER_VERSION) !== undefined;
+  const isOld = clusterVersionObstacle(metadata) !== undefined;
   if (isOld || currentLayout(metadata, production) !== undefined) return undefined;
   const names = parts.catalog.databases(production.id).flatMap(({ name }) => (databases.has(name) ? name : []));
   return parts.pastBranches.withCompute(

@@ -3,11 +3,9 @@
  * unsharded. The bounds of the shards of both divide the buckets into ranges, each of which has one shard on each side.
  */
 import type { ComparedRange } from '../../api/row-comparison.ts';
-import { SHARD_COMPARISON_VERSION } from '../../api/shards/service.ts';
 import { ALL_BUCKETS } from '../../sharding/buckets.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
-import { requireClusterVersion } from '../metadata/settings.ts';
 import { branchOfShard, currentLayout } from '../metadata/shard-layouts.ts';
 import { changedPages, findChangedPages } from './changed-pages.ts';
 
@@ -17,7 +15,6 @@ export type ShardRange = Omit<ComparedRange<BranchRow>, 'changed'>;
 export function shardRanges(metadata: Metadata, homes: readonly [BranchRow, BranchRow]): ShardRange[] {
   const layouts = homes.map((home) => currentLayout(metadata, home));
   const databases = new Set(layouts.flatMap((layout) => (layout?.shards[1] ? layout.database.name : [])));
-  if (databases.size > 0) requireClusterVersion(metadata, SHARD_COMPARISON_VERSION, 'compare the rows of shards');
   return [...databases].flatMap((database) => {
     const sides = layouts.map((layout) =>
       layout?.database.name === database ? layout.shards : [{ name: '', branchId: null, ...ALL_BUCKETS }],

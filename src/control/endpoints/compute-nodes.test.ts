@@ -1,7 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { World } from '../../../test/harness/fake-world.ts';
-import { Settings } from '../metadata/settings.ts';
 import { SMALL_PROJECT_ENDPOINTS } from './compute-nodes.ts';
 
 /** A project with `count` suspended endpoints besides that of its default branch. */
@@ -20,7 +19,7 @@ async function setUp({ control, computes }: World, count: number) {
   return { ids, lifecycle, sent };
 }
 
-test('in a cluster, a compute gets the list at each start, and at each poll only before version 11', async () => {
+test('in a cluster, a compute gets the list at each start, and not at each poll', async () => {
   await using world = new World({ hasStandbys: true });
   const { ids, lifecycle, sent } = await setUp(world, 1);
   for (let round = 0; round < 2; round++) {
@@ -30,9 +29,6 @@ test('in a cluster, a compute gets the list at each start, and at each poll only
     await world.control.idleMonitor.poll();
     assert.equal(sent.length, 0);
   }
-  new Settings(world.metadata).set('cluster-version', '10');
-  await world.control.idleMonitor.poll();
-  assert.deepEqual(sent, [[1, 2]]);
 });
 
 test('the computes of a large project share the list of the next poll', async () => {

@@ -5,14 +5,11 @@ import type { ControlContext } from '../core/context.ts';
 import { IS_LISTED_ENDPOINT, IS_VISIBLE_ENDPOINT } from '../metadata/conditions.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import type { EndpointRow } from '../metadata/metadata.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
 
 interface NodeRow extends EndpointRow {
   readonly branch_name: string;
 }
 
-/** From this cluster version on, agents request the list when a query reads the view. */
-const ON_DEMAND_CLUSTER_VERSION = 11;
 /** In a project with more endpoints than this, the computes that start between two polls share one list. */
 export const SMALL_PROJECT_ENDPOINTS = 100;
 
@@ -69,18 +66,14 @@ export class ComputeNodes {
     const { metadata, config } = this.#context;
     if (config.hasStandbys !== true) return;
     this.#servedIds.delete(endpoint.id);
-    if (this.#hasOldAgents || !metadata.has(beyondSmallProject(endpoint.project_id))) this.#send([endpoint]);
+    if (!metadata.has(beyondSmallProject(endpoint.project_id))) this.#send([endpoint]);
   }
 
-  /** Sends the list to the active endpoints of a cluster that have none, or whose agents may not request it. */
+  /** Sends the list to the active endpoints of a cluster that have none. */
   push(active: readonly EndpointRow[]): void {
     if (this.#context.config.hasStandbys !== true || active.length === 0) return;
-    this.#send(this.#hasOldAgents ? active : active.filter(({ id }) => !this.#servedIds.has(id)));
+    this.#send(active.filter(({ id }) => !this.#servedIds.has(id)));
     this.#servedIds = new Set(active.map(({ id }) => id));
-  }
-
-  get #hasOldAgents(): boolean {
-    return clusterVersionObstacle(this.#context.metadata, ON_DEMAND_CLUSTER_VERSION) !== undefined;
   }
 
   #send(endpoints: readonly EndpointRow[]): void {

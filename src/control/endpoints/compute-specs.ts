@@ -2,13 +2,12 @@
 import type { ComputeSpec, SubscriptionSlot } from '../../api/control.ts';
 import { type PgSettings, settingsForVersion } from '../../api/settings/endpoint-settings.ts';
 import { JOB_SCHEDULER } from '../../api/settings/preload-libraries.ts';
-import { TUNING_CLUSTER_VERSION } from '../../api/settings/shared-buffers.ts';
 import { StrataError } from '../../base/errors.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import { runsAsProduction } from '../core/production.ts';
 import { db, lit } from '../metadata/query.ts';
-import { clusterVersionObstacle, Settings } from '../metadata/settings.ts';
+import { Settings } from '../metadata/settings.ts';
 import { homeOf, isPastCopy, servingShards } from '../metadata/shard-layouts.ts';
 import type { BranchRow, EndpointRow, Metadata, ProjectRow } from '../metadata/metadata.ts';
 import { adoptingOwnerOf, hasOutsidePages, sourceRecordOf, sourceStateOf } from './adoption-notes.ts';
@@ -237,7 +236,7 @@ function keepsPrepared({ kind, holder }: Pick<BranchRow, 'kind' | 'holder'>): bo
 
 function isTuned(metadata: Metadata, branch: BranchRow): boolean {
   const { kind } = homeOf(metadata, branch) ?? branch;
-  return kind === 'branch' && clusterVersionObstacle(metadata, TUNING_CLUSTER_VERSION) === undefined;
+  return kind === 'branch';
 }
 
 /** Returns the part of the specification that all computes of a branch share. */

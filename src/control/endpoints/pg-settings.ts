@@ -4,23 +4,20 @@
  */
 import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
 import { ENDPOINT_SETTINGS, type PgSettings, SETTING_LIMITS } from '../../api/settings/endpoint-settings.ts';
-import { EXTENSIONS_CLUSTER_VERSION } from '../../api/settings/extensions.ts';
 import { isLibrarySetting } from '../../api/settings/library-settings.ts';
-import { JOB_WAKES_CLUSTER_VERSION, JOBS_DATABASE, WAKE_FOR_JOBS } from '../../api/settings/preload-libraries.ts';
+import { JOBS_DATABASE, WAKE_FOR_JOBS } from '../../api/settings/preload-libraries.ts';
 import { READ_ONLY_SETTINGS } from '../../api/settings/read-only-settings.ts';
 import {
   BASE_BUFFERS_BYTES,
   BUFFERS_BYTES_MIN,
   BUFFERS_SHARE_MAX,
   parseBuffers,
-  TUNING_CLUSTER_VERSION,
 } from '../../api/settings/shared-buffers.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatBytes } from '../../base/format.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { Postgres } from '../metadata/branch-versions.ts';
 import type { EndpointRow, ProjectRow } from '../metadata/metadata.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { type SizeLimits, sizeLimits, type SizeOptions } from './compute-size.ts';
 
 /**
@@ -45,28 +42,16 @@ async function checkPgSettings<T extends object>(
   const checked = Object.fromEntries(
     Object.entries(asked as object).map(([name, value]) => [name, textOf(name, value)]),
   );
-  // An agent of an earlier release would accept any value.
-  const ofLibrary = Object.keys(checked).find(isLibrarySetting);
-  const obstacle = ofLibrary && clusterVersionObstacle(context.metadata, EXTENSIONS_CLUSTER_VERSION);
-  if (obstacle) throw new StrataError('conflict', `cannot set ${ofLibrary}, because ${obstacle}`);
   const { shared_buffers: buffers } = checked;
   // Clients send unchanged settings again, and a stored value may no longer fit a smaller size.
   if (buffers !== undefined && buffers !== stored['shared_buffers'])
     await checkBuffers(context, buffers, size?.autoscaling_limit_min_cu);
-  const tooOld = checked[WAKE_FOR_JOBS] && clusterVersionObstacle(context.metadata, JOB_WAKES_CLUSTER_VERSION);
-  if (tooOld) throw new StrataError('conflict', `cannot set ${WAKE_FOR_JOBS}, because ${tooOld}`);
   await context.computeAdmin.checkSettings(postgres.pg_version, checked, postgres.pg_build);
   return { ...settings, pg_settings: checked };
 }
 
 /** `leastCu` is the endpoint's minimum size. The agent lowers a value that no longer fits when a compute starts. */
-async function checkBuffers(
-  { metadata, computes }: ControlContext,
-  text: string,
-  leastCu: number | undefined,
-): Promise<void> {
-  const obstacle = clusterVersionObstacle(metadata, TUNING_CLUSTER_VERSION);
-  if (obstacle !== undefined) throw new StrataError('conflict', `cannot set shared_buffers, because ${obstacle}`);
+async function checkBuffers({ computes }: ControlContext, text: string, leastCu: number | undefined): Promise<void> {
   const bytes = parseBuffers(text);
   if (bytes === undefined || bytes < BUFFERS_BYTES_MIN) {
     const form = `a size of at least ${formatBytes(BUFFERS_BYTES_MIN)}, with a unit as in 512MB or 4GB`;

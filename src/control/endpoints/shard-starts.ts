@@ -5,11 +5,9 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
 import type { ComputeSpec, StartedCompute } from '../../api/control.ts';
-import { SHARD_GUARDS_VERSION } from '../../api/shards/service.ts';
 import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
 import type { ControlContext } from '../core/context.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { currentLayout, homeOf, isShard } from '../metadata/shard-layouts.ts';
 import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
 import type { ShardEndpoints } from './shard-endpoints.ts';
@@ -108,7 +106,6 @@ export class ShardStarts {
     // transactions.
     if (current === undefined || readOnly === true || current.buckets.end === 0) return;
     if (isShard(branch)) await this.#finishAllPrepared(homeOf(metadata, branch)!, endpointId);
-    if (clusterVersionObstacle(metadata, SHARD_GUARDS_VERSION) !== undefined) return;
     // Only log a failure to upgrade the shard's schema: the shard works without the upgrade, and its next start repeats
     // it.
     await computeShards

@@ -33,7 +33,6 @@ import { replicaOf } from '../endpoints/replicas.ts';
 import { CUT_OVER, followOf, lastFollowOf, uncopiedError } from '../metadata/follows.ts';
 import { type Consent, currentConsent, requireAccepted } from '../core/consent.ts';
 import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
-import { requireClusterVersion } from '../metadata/settings.ts';
 import { deviationRecorder } from './deviations.ts';
 import { FollowReconciler } from './follow-reconciler.ts';
 import { exclusionsOf, FollowRecords, mayResume, slotServerOf } from './follow-records.ts';
@@ -43,7 +42,6 @@ import { platformFacts } from './platform-facts.ts';
 import { loadSourceCode } from './source-code.ts';
 import { addLibraries, startJobs } from './source-libraries.ts';
 
-const CLUSTER_VERSION = 8;
 const OLD_SOURCE_TIMEOUT_MS = 10_000;
 
 type CopyRequest = Omit<CheckRequest, 'slot'>;
@@ -86,7 +84,6 @@ export class Follows {
   async start(request: FollowRequest): Promise<{ row: FollowRow; check: FollowCheck }> {
     const { context, projects, branches, catalog } = this.#parts;
     const { metadata, operations } = context;
-    requireClusterVersion(metadata, CLUSTER_VERSION, 'follow a source');
     const { name, restricted = true } = request;
     const asked = await checkRequestOf(request);
     const { copy, report } = await this.#plan(asked);

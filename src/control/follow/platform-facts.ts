@@ -4,16 +4,13 @@ import { toStrataError } from '../../base/errors.ts';
 import type { PlatformFacts } from '../../follow/check/check.ts';
 import type { ControlContext } from '../core/context.ts';
 import { chooseAmong, knownBuilds } from '../core/pg-builds.ts';
-import { requireClusterVersion } from '../metadata/settings.ts';
-
-const COLLATIONS_CLUSTER_VERSION = 10;
 
 export function platformFacts(context: ControlContext, pgBuild?: PgBuildName): PlatformFacts {
-  const { config, computeAdmin, metadata } = context;
+  const { config, computeAdmin } = context;
   return {
     candidates: async (pgVersion, requested, kept) => {
       const known = await knownBuilds(context, pgVersion);
-      const first = chooseAmong(context, known, pgVersion, requested);
+      const first = chooseAmong(known, pgVersion, requested);
       if (first === null) return [];
       const others = requested === undefined ? choosableBuilds(known, pgVersion) : [];
       // A build is not downloaded only to be compared.
@@ -28,10 +25,7 @@ export function platformFacts(context: ControlContext, pgBuild?: PgBuildName): P
     builds: config.extensionBuilds,
     extensions: (pgVersion) => computeAdmin.extensions(pgVersion, pgBuild),
     preloadLibraries: (pgVersion) => computeAdmin.preloadLibraries(pgVersion, pgBuild),
-    icuCollations: async (pgVersion) => {
-      requireClusterVersion(metadata, COLLATIONS_CLUSTER_VERSION, "check the source's collations");
-      return computeAdmin.icuCollations(pgVersion, pgBuild);
-    },
+    icuCollations: (pgVersion) => computeAdmin.icuCollations(pgVersion, pgBuild),
     hasLz4: (pgVersion) =>
       computeAdmin.checkSettings(pgVersion, { default_toast_compression: 'lz4' }, pgBuild).then(
         () => true,

@@ -1,10 +1,9 @@
 /** Gives a followed project the preloaded libraries that its extensions need, and starts its jobs at the cutover. */
 import type { PgSettings } from '../../api/settings/endpoint-settings.ts';
-import { JOB_SCHEDULER, JOB_WAKES_CLUSTER_VERSION, WAKE_FOR_JOBS } from '../../api/settings/preload-libraries.ts';
+import { JOB_SCHEDULER, WAKE_FOR_JOBS } from '../../api/settings/preload-libraries.ts';
 import { preloadLibrariesOf } from '../endpoints/compute-specs.ts';
 import { ownSettingsOf, unknownNextJob } from '../endpoints/pg-settings.ts';
 import type { EndpointRow, Metadata } from '../metadata/metadata.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
 
 /** Adds libraries to those that the project preloads. Call it in a transaction. */
 export function addLibraries(metadata: Metadata, projectId: string, names: readonly string[]): void {
@@ -22,8 +21,7 @@ export function addLibraries(metadata: Metadata, projectId: string, names: reado
  */
 export function startJobs(metadata: Metadata, endpoint: EndpointRow, jobSettings: PgSettings): void {
   addLibraries(metadata, endpoint.project_id, [JOB_SCHEDULER]);
-  const canWake = clusterVersionObstacle(metadata, JOB_WAKES_CLUSTER_VERSION) === undefined;
-  const pgSettings = { ...jobSettings, ...(canWake && { [WAKE_FOR_JOBS]: 'on' }), ...ownSettingsOf(endpoint) };
+  const pgSettings = { ...jobSettings, [WAKE_FOR_JOBS]: 'on', ...ownSettingsOf(endpoint) };
   const settings = JSON.stringify({ ...(JSON.parse(endpoint.settings) as object), pg_settings: pgSettings });
   metadata.update('endpoints', endpoint.id, { settings, ...unknownNextJob({ settings }) });
 }

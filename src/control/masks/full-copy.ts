@@ -65,7 +65,7 @@ async function stage(parts: MaskParts, scope: TemporaryScope, copy: Refresh, int
   const { context, catalog, branches } = parts;
   const { metadata, log } = context;
   const { branch, state, running } = copy;
-  const isResumable = canResume(metadata, branch);
+  const isResumable = canResume(branch);
   // The sweeper may have removed the branches since they were found.
   const earlier = interrupted && recordedCopy(metadata, branch.id);
   let staged = earlier && scope.adopt(earlier.staged);

@@ -2,8 +2,6 @@
  * Keeps the temporary branches of a first copy across a stop or crash of the platform, so that the copy can resume.
  * They are named in the branch's stored review. The worker knows how far the copy got (masks/core/copy-journal.ts).
  */
-import { NEWER_RULES_CLUSTER_VERSION } from '../core/rules-gate.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { maskedBranches, type MaskParts, type SourceState, storedReview } from './mask-records.ts';
 
@@ -18,9 +16,8 @@ export interface CopyBranches {
   readonly atMs: number;
 }
 
-/** An older agent would not know that its target is partly filled. */
-export function canResume(metadata: Metadata, branch: BranchRow): boolean {
-  return branch.state === 'init' && clusterVersionObstacle(metadata, NEWER_RULES_CLUSTER_VERSION) === undefined;
+export function canResume(branch: BranchRow): boolean {
+  return branch.state === 'init';
 }
 
 /** Call this once both timelines exist. Storing the rules at the end of the copy removes the record. */
@@ -31,7 +28,7 @@ export function recordCopy(metadata: Metadata, id: string, { original, staged, a
 
 /** Returns the unfinished copy of a branch with its state of the source, unless `head` is in another history. */
 export function interruptedCopy(metadata: Metadata, branch: BranchRow, head: SourceState) {
-  const copy = canResume(metadata, branch) ? recordedCopy(metadata, branch.id) : undefined;
+  const copy = canResume(branch) ? recordedCopy(metadata, branch.id) : undefined;
   if (copy?.original.ancestor_timeline_id !== head.timelineId) return undefined;
   return { ...copy, state: { ...head, lsn: copy.original.ancestor_lsn, atMs: copy.atMs } };
 }

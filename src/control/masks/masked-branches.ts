@@ -10,7 +10,7 @@ import { randomBytes } from 'node:crypto';
 import { describeRisks, isAccepted, RiskError } from '../../api/access/risks.ts';
 import { type Job, JobCancelled } from '../../api/jobs/job.ts';
 import { hasMovingFilter, type MaskOutcome, type MaskProgress } from '../../api/masker/masker.ts';
-import { type MaskRules, masksPhones, UNASSIGNED_PHONES } from '../../api/masks/rules.ts';
+import { type MaskRules, masksPhones, type MaskVersion, UNASSIGNED_PHONES } from '../../api/masks/rules.ts';
 import type { MaskRun } from '../../api/v2/masks/masks.ts';
 import type { EndpointOptions } from '../../api/v2/endpoints.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
@@ -22,13 +22,12 @@ import { type BranchCreateOptions, refuseUnsupported } from '../branches/branche
 import { requireAllowed } from '../core/branch-traits.ts';
 import type { Consent } from '../core/consent.ts';
 import { newBranchId } from '../core/ids.ts';
-import { usableMaskVersion } from '../core/rules-gate.ts';
+import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { hasTransactionEnded } from '../diff/changed-pages.ts';
 import { lastRetained } from '../diff/merge-base.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';
 import { hasMaskedTimeline, isUnsettled } from '../metadata/managed-branches.ts';
-import type { BranchRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';
-import { requireClusterVersion } from '../metadata/settings.ts';
+import type { BranchRow, Metadata, OperationRow, ProjectRow } from '../metadata/metadata.ts';
 import { applyNewRules, correctsAttempt } from './attempted-rules.ts';
 import { type Publication, REPLACED, requireSafe, withAcceptances } from './exposures.ts';
 import { copyInFull } from './full-copy.ts';
@@ -50,7 +49,6 @@ import {
 import { adoptProposedRules } from './proposed-rules.ts';
 import { recordRuleVersion } from './rule-versions.ts';
 
-const CLUSTER_VERSION = 8;
 /** The most scheduled refreshes that run at once. Each needs up to three computes. */
 const SCHEDULED_AT_ONCE_MAX = 2;
 
@@ -126,9 +124,7 @@ export class MaskedBranches {
 
   /** Throws unless the branch can be the source of a masked branch now. */
   requireSupported(source: BranchRow): void {
-    const { metadata } = this.#parts.context;
-    requireClusterVersion(metadata, CLUSTER_VERSION, 'mask a branch');
-    requireAllowed(metadata, source, 'mask');
+    requireAllowed(this.#parts.context.metadata, source, 'mask');
   }
 
   /** Returns the masked branch, or throws if the branch is not masked. */
@@ -400,4 +396,9 @@ function runOf(method: MaskRun['method'], outcome?: MaskOutcome): MaskRun {
     schema_changed: outcome?.hasSchemaChanged ?? false,
     notes: outcome?.notes ?? [],
   };
+}
+
+/** Returns the mask version for a full copy: the newest that every node of the cluster can refresh. */
+function usableMaskVersion(metadata: Metadata): MaskVersion {
+  return clusterVersionObstacle(metadata) === undefined ? 4 : 3;
 }

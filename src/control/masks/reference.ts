@@ -2,13 +2,13 @@
  * Reads the reference that masking rules name. It is read once, and its digests are stored with the rules, so later
  * writes to its branch, and its deletion, change nothing.
  */
+import { parseRules } from '../../api/masks/rules-document.ts';
 import type { MaskRules } from '../../api/masks/rules.ts';
 import type { MaskWarning } from '../../api/v2/masks/masks.ts';
 import type { SeedRequest, SeedsByDatabase } from '../../api/masks/seeds.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Access } from '../access/access.ts';
 import { holdersOf } from '../access/lineage.ts';
-import { acceptRules } from '../core/rules-gate.ts';
 import { IS_VISIBLE } from '../metadata/conditions.ts';
 import { hasMaskedTimeline } from '../metadata/managed-branches.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
@@ -62,7 +62,7 @@ export async function rulesForTrial(parts: MaskParts, access: Access, state: Sou
 export async function rulesForDraft(parts: MaskParts, access: Access, state: SourceState, reference?: string) {
   if (reference === undefined) return NO_RULES;
   const { metadata } = parts.context;
-  acceptRules(metadata, { reference, databases: {} });
+  parseRules({ reference, databases: {} });
   const stored = rulesWithReference(metadata, state.source, reference)?.databases;
   const all = stored ?? (await take(parts, access, state, reference)).map(([name, seeds]) => ({ name, seeds }));
   return { databases: all.flatMap(({ name, seeds }) => (seeds === undefined ? [] : { name, tables: [], seeds })) };

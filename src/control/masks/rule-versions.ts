@@ -8,10 +8,8 @@ import type { BranchPoint } from '../../api/control.ts';
 import type { ReviewedTable } from '../../api/masker/masker.ts';
 import { canReveal, type MaskRule, type MaskRules } from '../../api/masks/rules.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
-import { NEWER_RULES_CLUSTER_VERSION } from '../core/rules-gate.ts';
 import type { BranchRow, Metadata, Row } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { readsOnly } from './shown-columns.ts';
 
 export type RuleVersion = Row<'rule_versions'>;
@@ -45,13 +43,11 @@ export function recordRuleVersion(
   rules: MaskRules,
   tables: readonly ReviewedTable[],
 ): string {
-  // Release 0.13 would take the entry of a table for a removed rule.
-  const hasTables = clusterVersionObstacle(metadata, NEWER_RULES_CLUSTER_VERSION) === undefined;
   const version = {
     ...{ project_id: branch.project_id, branch_id: branch.id, timeline_id: branch.timeline_id, lsn },
     ...{
       source_timeline_id: source.timelineId,
-      rules: JSON.stringify([...revealingRules(rules), ...(hasTables ? copiedTables(rules, tables) : [])]),
+      rules: JSON.stringify([...revealingRules(rules), ...copiedTables(rules, tables)]),
     },
   };
   const same = db.selectFrom('rule_versions').select('sequence').where('timeline_id', '=', branch.timeline_id);

@@ -9,7 +9,6 @@ import { StrataError } from '../../base/errors.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import { db } from '../metadata/query.ts';
-import { requireClusterVersion } from '../metadata/settings.ts';
 import { recordStarted } from './branch-merge.ts';
 import type { MergeParts } from './merge-parts.ts';
 import { changeStatus, closureOf, type MergeRequestRow, unfinishedRequests } from './request-records.ts';
@@ -21,11 +20,6 @@ import { rejectMaskedRows } from './masked-merges.ts';
 export const OPEN_REQUESTS_MAX = 50;
 /** How many of one requester's requests that ended without a merge are kept in a project. */
 const UNMERGED_REQUESTS_MAX = 100;
-/**
- * The first cluster version that supports merge requests. An earlier agent cannot verify that a merge makes the
- * reviewed change.
- */
-const CLUSTER_VERSION = 8;
 const RETRY_MS = 30_000;
 
 /**
@@ -49,7 +43,6 @@ export class MergeRequests {
   ): MergeRequestRow {
     const { metadata, now } = this.#parts.context;
     const { project_id: projectId } = branch;
-    requireClusterVersion(metadata, CLUSTER_VERSION, 'request a merge');
     if (source.id === branch.id) {
       throw new StrataError('bad-request', `branch ${branch.name} cannot be merged into itself`);
     }

@@ -20,9 +20,6 @@ import type { MergeParts, MergeTerms } from './merge-parts.ts';
 import { readRowWriters } from './row-writers.ts';
 import { rejectsScripts } from './scripts/attachments.ts';
 
-/** An agent of an earlier cluster version has other `RowlessTerms`. */
-const CLUSTER_VERSION = 19;
-
 export async function rowlessTerms(
   parts: MergeParts,
   pair: MergedPair,
@@ -31,7 +28,7 @@ export async function rowlessTerms(
 ): Promise<RowlessTerms> {
   const { metadata } = parts.context;
   const { source, branch } = pair;
-  requireClusterVersion(metadata, CLUSTER_VERSION, 'merge a schema without its rows');
+  requireClusterVersion(metadata, 'merge a schema without its rows');
   const isStandIn = standIn.id !== branch.id;
   const copy = parts.branches.points.schemaCopyOf(source);
   return {

@@ -4,14 +4,12 @@
  */
 import type { BranchOperation } from '../../api/access/branch-rules.ts';
 import type { OtherShards, ShardResult } from '../../api/row-comparison.ts';
-import { SHARD_COMPARISON_VERSION } from '../../api/shards/service.ts';
 import { allDone } from '../../base/concurrency/all-done.ts';
 import { holdAll, type Holder } from '../../base/concurrency/hold-all.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
 import { refusalsOf, requireAllowed } from '../core/branch-traits.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { requireClusterVersion } from '../metadata/settings.ts';
 import { currentLayout, servingShards, shardNameOf } from '../metadata/shard-layouts.ts';
 import type { MergeParts, MergeTerms } from './merge-parts.ts';
 
@@ -45,7 +43,6 @@ export function checkTraits(
   if (hasRows && options.schema_only !== true && options.preview !== true && options.isReviewed !== true) {
     need('merge_rows');
   }
-  requireClusterVersion(metadata, SHARD_COMPARISON_VERSION, 'merge into a sharded branch');
 }
 
 /**

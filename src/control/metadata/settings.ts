@@ -3,6 +3,7 @@
  * the safekeeper configuration. The metadata database is open for longer than the control plane, because the pageserver
  * starts earlier and stops later.
  */
+import { LINK_VERSIONS } from '../../api/cluster/versions.ts';
 import type { Generations } from '../../api/generations.ts';
 import type { SafekeeperSet } from '../../api/safekeeper-set.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -154,18 +155,15 @@ export function generationMethods(generations: Generations): Record<string, RpcM
   };
 }
 
-/**
- * Returns the reason why a feature that needs Strata cluster version `needed` cannot be used yet. Returns undefined if
- * it can be used, which is always the case on a single machine.
- */
-export function clusterVersionObstacle(metadata: Metadata, needed: number): string | undefined {
-  const version = Number(new Settings(metadata).get('cluster-version') ?? needed);
-  if (version >= needed) return undefined;
+/** Returns the reason why a new feature of this release cannot be used yet: nodes of the previous one may still run. */
+export function clusterVersionObstacle(metadata: Metadata): string | undefined {
+  const version = Number(new Settings(metadata).get('cluster-version') ?? LINK_VERSIONS.newest);
+  if (version >= LINK_VERSIONS.newest) return undefined;
   return `the cluster has version ${version}: upgrade all nodes, and run "strata cluster finalize"`;
 }
 
-/** Throws `conflict` unless the cluster has version `needed`. `attempt` completes the words "cannot … yet". */
-export function requireClusterVersion(metadata: Metadata, needed: number, attempt: string): void {
-  const obstacle = clusterVersionObstacle(metadata, needed);
+/** Throws `conflict` during a cluster's upgrade. `attempt` completes the words "cannot … yet". */
+export function requireClusterVersion(metadata: Metadata, attempt: string): void {
+  const obstacle = clusterVersionObstacle(metadata);
   if (obstacle !== undefined) throw new StrataError('conflict', `cannot ${attempt} yet, because ${obstacle}`);
 }

@@ -1,19 +1,17 @@
 /** The extensions that the operator has allowed for all projects. They are stored, and each agent gets a copy. */
-import { ALLOWED_NAME, EXTENSIONS_CLUSTER_VERSION } from '../../api/settings/extensions.ts';
+import { ALLOWED_NAME } from '../../api/settings/extensions.ts';
 import { StrataError } from '../../base/errors.ts';
 import { PRELOAD_LIBRARIES } from '../../api/settings/preload-libraries.ts';
 import type { ControlContext } from '../core/context.ts';
 import { preloadLibrariesOf } from '../endpoints/compute-specs.ts';
 import { db } from '../metadata/query.ts';
-import { clusterVersionObstacle, Settings } from '../metadata/settings.ts';
+import { Settings } from '../metadata/settings.ts';
 
 /** Stores the change, and applies it to the running computes. Returns the new list. Idempotent. */
 export async function changeAllowedExtensions(
   { metadata, computeAdmin }: ControlContext,
   { allow = [], disallow = [] }: { readonly allow?: readonly string[]; readonly disallow?: readonly string[] },
 ): Promise<readonly string[]> {
-  const obstacle = clusterVersionObstacle(metadata, EXTENSIONS_CLUSTER_VERSION);
-  if (obstacle !== undefined) throw new StrataError('conflict', `cannot store allowed extensions, because ${obstacle}`);
   const wrong = [...allow, ...disallow].find((name) => !ALLOWED_NAME.test(name));
   if (wrong !== undefined) {
     const step = '"strata extensions" lists the names';

@@ -59,7 +59,7 @@ export class Imports {
     const { pgVersion, notes, usesLz4 } = await storage.inspectImport(options.data_directory);
     const known = await knownBuilds(this.#parts.context, pgVersion);
     // The directory can have values that are compressed with LZ4, which only a scan of all its tables would find.
-    const pgBuild = chooseAmong(this.#parts.context, known, pgVersion, options.pg_build, ['icu', 'lz4']);
+    const pgBuild = chooseAmong(known, pgVersion, options.pg_build, ['icu', 'lz4']);
     const build = known.find(({ name }) => name === pgBuild);
     if (usesLz4 && options.pg_build === undefined && build?.features.includes('lz4') === false) {
       throw new StrataError(

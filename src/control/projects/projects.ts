@@ -31,7 +31,6 @@ import { type Postgres, postgresOf } from '../metadata/branch-versions.ts';
 import { matchesSearch } from '../metadata/conditions.ts';
 import { db, lit } from '../metadata/query.ts';
 import type { BranchRow, EndpointRow, ProjectRow } from '../metadata/metadata.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { changeQuota, projectHolder } from '../quotas/quota-records.ts';
 
 export const QUOTA_PATH = 'project.settings.quota';
@@ -252,14 +251,7 @@ export class Projects {
   }
 }
 
-export function refusePgVersion(
-  { metadata, config }: Pick<ControlContext, 'metadata' | 'config'>,
-  version: number,
-): void {
-  // On several hosts, Postgres 19 requires the Strata cluster to be at version 6 or later, because the storage nodes of
-  // earlier Strata versions cannot read its WAL.
-  const obstacle = version === 19 ? clusterVersionObstacle(metadata, 6) : undefined;
-  if (obstacle !== undefined) throw new StrataError('conflict', `cannot use Postgres ${version} because ${obstacle}`);
+export function refusePgVersion({ config }: Pick<ControlContext, 'config'>, version: number): void {
   const available = config.availablePgVersions;
   if (available.includes(version)) return;
   const have = `available: ${available.join(', ')}`;

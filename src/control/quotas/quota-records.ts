@@ -10,7 +10,6 @@ import { isProductionHome } from '../core/production.ts';
 import { IS_IN_LIVE_PROJECT, IS_SHARD, IS_STORED, isRemoved } from '../metadata/conditions.ts';
 import type { BranchRow, Metadata, Row } from '../metadata/metadata.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
-import { requireClusterVersion } from '../metadata/settings.ts';
 
 export type QuotaRow = Row<'quotas'>;
 export type Holder = Pick<QuotaRow, 'id' | 'project_id' | 'user_id' | 'key_id'>;
@@ -24,8 +23,6 @@ export interface CoveredBranch extends Pick<BranchRow, 'id' | 'timeline_id'> {
   readonly isProduction: boolean;
 }
 
-/** The first cluster version whose nodes enforce quotas. */
-const QUOTAS_CLUSTER_VERSION = 14;
 const PLAIN_NAME = /^[ -~]{1,64}$/;
 
 const quotas = db.selectFrom('quotas').selectAll();
@@ -111,7 +108,6 @@ export function changeQuota(
 ): void {
   const row = { ...quotaOf(metadata, holder), ...change };
   const isLimiting = hasLimits(row) || row.is_isolated === 1;
-  if (isLimiting) requireClusterVersion(metadata, QUOTAS_CLUSTER_VERSION, 'set a quota');
   metadata.transaction(() => {
     if (metadata.byId('quotas', row.id)) metadata.run(db.deleteFrom('quotas').where('id', '=', row.id), row.id);
     if (isLimiting) metadata.insert('quotas', row);

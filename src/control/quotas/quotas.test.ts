@@ -6,7 +6,6 @@ import { shardedShop } from '../../../test/harness/sharded-shop.ts';
 import { addBranch, type Caller, callerOf, type Place, team } from '../../../test/harness/team.ts';
 import type { Quota } from '../../api/v2/team/quotas.ts';
 import { restoreBranch } from '../history/restores.ts';
-import { Settings } from '../metadata/settings.ts';
 import { allQuotas, deleteUnusedQuotas } from './quota-records.ts';
 
 /** What each timeline of the fake storage uses. */
@@ -274,17 +273,6 @@ test("a revoked key's limits stay in force until its branches are gone", async (
   await control.operations.idle();
   deleteUnusedQuotas(metadata);
   assert.deepEqual(allQuotas(metadata), []);
-});
-
-test('a cluster accepts no quota, and creates no limited key, before its upgrade is final', async () => {
-  await using api = new Api();
-  const { project, staging, limitProject } = await setUp(api);
-  new Settings(api.world.metadata).set('cluster-version', '13');
-  const keyCount = api.world.control.apiKeys.list().length;
-  const sandbox = { branch_id: staging.branch, outbound_connections: false };
-  await api.refused(409, ['finalize'], 'POST', '/api_keys', { key_name: 'agent', project_id: project, sandbox });
-  assert.equal(api.world.control.apiKeys.list().length, keyCount);
-  await limitProject({ logical_size_bytes: 0 });
 });
 
 test("a sandbox's upgraded copy of production has the sandbox's priority, isolation and storage quota", async (t) => {

@@ -6,7 +6,6 @@ import { ALL_BUCKETS } from '../../sharding/buckets.ts';
 import { recordAhead } from '../core/record-ahead.ts';
 import { preloadsScheduler } from '../endpoints/compute-specs.ts';
 import { hasLogicalReplication } from '../endpoints/logical-replication.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
 import {
   currentLayout,
   HOME_SHARD,
@@ -17,9 +16,6 @@ import {
 } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { rejectReplaced, type ShardParts } from './shard-parts.ts';
-
-/** The first version of a multi-host Strata cluster whose agents and proxies support shards. */
-const CLUSTER_VERSION = 5;
 
 export async function initShards(
   parts: ShardParts,
@@ -129,8 +125,6 @@ function rejectUnsupported({ context: { metadata } }: ShardParts, home: BranchRo
   const reject = (reason: string): never => {
     throw new StrataError('conflict', `cannot shard branch ${home.name} because ${reason}`);
   };
-  const obstacle = clusterVersionObstacle(metadata, CLUSTER_VERSION);
-  if (obstacle !== undefined) reject(obstacle);
   const project = metadata.byId('projects', home.project_id)!;
   if (hasLogicalReplication(project)) {
     reject('its project has logical replication enabled: copy the database into a project without it');

@@ -1,10 +1,8 @@
 /** Compares the copies of reference tables for `strata doctor`. It wakes no compute. */
-import { SHARD_GUARDS_VERSION } from '../../api/shards/service.ts';
 import type { Finding } from '../../api/v2/monitoring.ts';
 import { toStrataError } from '../../base/errors.ts';
 import { differingTables } from '../../sharding/database/references.ts';
 import { labelWithProject } from '../metadata/branch-labels.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { branchesWithLayouts, currentLayout, HOME_SHARD } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { runningWriterId, type ShardParts } from './shard-parts.ts';
@@ -20,7 +18,6 @@ export async function examineReferenceCopies(
   nameOf: (row: BranchRow) => string,
 ): Promise<Finding[]> {
   const findings: Finding[] = [];
-  if (clusterVersionObstacle(parts.context.metadata, SHARD_GUARDS_VERSION) !== undefined) return findings;
   for (const home of branchesWithLayouts(parts.context.metadata)) {
     const problems = await compareCopies(parts, home).catch((error: unknown) => {
       // If the comparison of the reference tables fails, report that only for the error code `conflict`. Any other
@@ -39,12 +36,11 @@ export async function examineReferenceCopies(
  */
 export function uncomparedCopies(parts: ShardParts): string[] {
   const { metadata } = parts.context;
-  const obstacle = clusterVersionObstacle(metadata, SHARD_GUARDS_VERSION);
   return branchesWithLayouts(metadata).flatMap((home) => {
     const shards = writersOf(parts, home);
     const suspended = shards.filter(({ id }) => id === undefined).map(({ name }) => name);
-    if (shards.length < 2 || (obstacle === undefined && suspended.length === 0)) return [];
-    const reason = obstacle ?? `no compute is running for ${suspended.join(', ')}: wake all shards with a scatter read`;
+    if (shards.length < 2 || suspended.length === 0) return [];
+    const reason = `no compute is running for ${suspended.join(', ')}: wake all shards with a scatter read`;
     return [`${labelWithProject(metadata, home)}: not all copies of reference tables were compared, because ${reason}`];
   });
 }

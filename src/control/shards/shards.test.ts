@@ -4,7 +4,6 @@ import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { fails, World } from '../../../test/harness/fake-world.ts';
 import { StrataError } from '../../base/errors.ts';
 import { db } from '../metadata/query.ts';
-import { Settings } from '../metadata/settings.ts';
 import { retainedShards, layoutsOf } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { DECLARATION, shardedShop } from '../../../test/harness/sharded-shop.ts';
@@ -62,8 +61,6 @@ test('sharding a branch is rejected with an old cluster, pg_cron or logical repl
     fails('conflict', 'logical replication'),
   );
   await assert.rejects(init({}, ['orders']), fails('conflict', 'subscription orders'));
-  new Settings(world.metadata).set('cluster-version', '4');
-  await assert.rejects(init({}), fails('conflict', 'strata cluster finalize'));
   assert.deepEqual(world.shards.calls, []);
 });
 

@@ -36,12 +36,12 @@ export async function planBuildChange(
     builds.find((build) => (name === null ? build.isFallback : build.name === name && build.state !== 'installable'));
   const before = find(ofSource, fromBuild);
   const wanted = (['icu', 'lz4'] as const).filter((feature) => before?.features.includes(feature));
-  const complete = chooseAmong(context, ofTarget, to, requested, wanted);
+  const complete = chooseAmong(ofTarget, to, requested, wanted);
   const candidate = find(ofTarget, complete);
   // The minor releases that stopped deduplicating bpchar also added the column option pg_attver. An earlier one cannot
   // restore a schema that has it.
   const isTooEarly = before && candidate && !deduplicatesBpchar(before) && deduplicatesBpchar(candidate);
-  const toBuild = isTooEarly ? chooseAmong(context, ofTarget, to, requested) : complete;
+  const toBuild = isTooEarly ? chooseAmong(ofTarget, to, requested) : complete;
   const after = find(ofTarget, toBuild);
   const needsComparison = before !== undefined || !FALLBACK_NAMES.includes(fromBuild);
   // The caller rejects a major that is not available.

@@ -10,13 +10,10 @@ import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import { preloadLibrariesOf } from '../endpoints/compute-specs.ts';
 import { refusePgVersion } from '../projects/projects.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { hasShardHistory } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import type { BuildChange } from './build-differences.ts';
 
-/** The first version of a multi-host Strata cluster in which each branch has its own Postgres version. */
-const CLUSTER_VERSION = 6;
 const NAMES_MAX = 10;
 
 export interface Upgrade extends BuildChange {
@@ -54,9 +51,7 @@ export function chooseMethod(
     const nextStep = 'to undo an upgrade, restore the branch from its backup branch';
     throw rejection(asked, `it has Postgres ${from}, and a downgrade is not supported; ${nextStep}`, 'bad-request');
   }
-  refusePgVersion({ metadata, config }, to);
-  const obstacle = clusterVersionObstacle(metadata, CLUSTER_VERSION);
-  if (obstacle !== undefined) throw rejection(asked, obstacle);
+  refusePgVersion({ config }, to);
   requireAllowed(metadata, branch, 'upgrade_copy');
   if (to === from) return { ...asked, method: 'reindex' };
   // A major upgrade of a formerly sharded branch needs dump and restore: the new timeline must not inherit history in

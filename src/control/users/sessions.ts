@@ -11,7 +11,6 @@ import { networkOf, plainAddress } from '../../base/net/addresses.ts';
 import { type ApiKeys, BROWSER_KEY_NAME, CLI_KEY_PREFIX, isSessionKey } from '../core/api-keys.ts';
 import type { ApiKeyRow, Metadata, UserRow } from '../metadata/metadata.ts';
 import { PendingCodes } from './pending-codes.ts';
-import { assertUsersPossible } from './users.ts';
 
 const HOUR_MS = 60 * 60 * 1000;
 const DAY_MS = 24 * HOUR_MS;
@@ -107,7 +106,6 @@ export class Sessions {
    * secret that only the CLI knows, and it begins with `userCode`.
    */
   beginLogin(host: string, address: string): { readonly userCode: string; readonly deviceCode: string } {
-    assertUsersPossible(this.#metadata, 'log in');
     const letters = () => Array.from({ length: 4 }, () => USER_CODE_LETTERS[randomInt(USER_CODE_LETTERS.length)]);
     const userCode = `${letters().join('')}-${letters().join('')}`;
     const deviceCode = `${userCode}.${randomBytes(24).toString('base64url')}`;

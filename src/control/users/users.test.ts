@@ -3,7 +3,6 @@ import { test } from 'node:test';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { addBranch, addUser, type Caller, callerOf, sharePasswords, team } from '../../../test/harness/team.ts';
 import { db } from '../metadata/query.ts';
-import { Settings } from '../metadata/settings.ts';
 import { PendingCodes } from './pending-codes.ts';
 
 const DAY_MS = 86_400_000;
@@ -209,15 +208,6 @@ test("a new project's password is recorded as seen by its creator, even if it is
   await api.ok(200, 'DELETE', `/projects/${(made['project'] as { id: string }).id}?hard_delete=true`);
   await api.world.control.operations.idle();
   assert.deepEqual(api.world.control.context.metadata.all(db.selectFrom('seen_passwords').selectAll()), []);
-});
-
-test("users and CLI logins are rejected until the cluster's upgrade is finalized", async () => {
-  await using api = new Api();
-  new Settings(api.world.control.context.metadata).set('cluster-version', '7');
-  await api.refused(409, ['cluster finalize'], 'POST', '/users', { name: 'ada' });
-  assert.equal((await post(api, 'login', { host: 'laptop' })).status, 409);
-  const code = codeOf(await api.ok(201, 'POST', '/console/links'));
-  assert.equal((await post(api, 'sign-in', { code })).status, 200);
 });
 
 test('the sign-in routes limit the request rate of each network, and the size of a body', async () => {

@@ -6,14 +6,8 @@ import { randomUUID } from 'node:crypto';
 import { StrataError } from '../../base/errors.ts';
 import type { Metadata, Row, UserRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
-import { requireClusterVersion } from '../metadata/settings.ts';
 import { RoleGrants, revokeKeysOf, signOut } from './role-grants.ts';
 
-/**
- * The first cluster version that supports users. An earlier control plane would give every user's API key the rights of
- * an admin.
- */
-const USERS_CLUSTER_VERSION = 8;
 /**
  * Matches the names that a user cannot have: `me` and UUIDs. In an API path, they would be mistaken for `/users/me` or
  * for a user's ID.
@@ -66,7 +60,6 @@ export class Users {
    * Strata cluster's version does not support users yet.
    */
   create(name: string, origin: UserRow['origin']): UserRow {
-    assertUsersPossible(this.#metadata, 'create a user');
     if (RESERVED_NAME.test(name)) throw new StrataError('bad-request', `the name ${name} is reserved: choose another`);
     if (!this.isFree(name)) {
       const next = `change their role with "strata users set-role", or create a new link with "strata users link"`;
@@ -112,12 +105,4 @@ export class Users {
     }
     return { loweredIds: this.grants.settle(), revokedCount };
   }
-}
-
-/**
- * Throws `conflict` if the Strata cluster has not yet been upgraded to a version that supports users. `attempt` names
- * the rejected action, for the message "cannot … yet".
- */
-export function assertUsersPossible(metadata: Metadata, attempt: string): void {
-  requireClusterVersion(metadata, USERS_CLUSTER_VERSION, attempt);
 }

@@ -26,11 +26,9 @@ function ask({ port, answers, answered }: IngestJob, request: HistoryRequest): H
 /** Throws at a record that only the main thread can ingest, such as a file-level database copy, and at invalid WAL. */
 async function ingestChunks(job: IngestJob, writer: BatchWriter): Promise<void> {
   const reader = new WalReader(job.lastRecordLsn, job.pgVersion, { prevLsn: job.lastRecordStartLsn });
-  let storesUnseenXid = false;
-  const ingest = new Ingest(writer, () => storesUnseenXid, job.handover);
+  const ingest = new Ingest(writer, job.handover);
   for await (const [message] of on(job.port, 'message') as AsyncIterable<[ToThread]>) {
     if (message === 'end') return;
-    ({ storesUnseenXid } = message);
     reader.push(message.lsn, Buffer.from(message.bytes));
     ingestRecords(reader, ingest);
     if (reader.pushLsn - reader.position > RECORD_BYTES_MAX) throw new Error('the WAL record is too large');

@@ -77,17 +77,16 @@ export class Ingest {
   readonly #origins: ReplicationOrigins;
   readonly #checkpoint: CheckpointTracker;
   readonly #index: WalIndexWriter;
-  readonly #storesUnseenXid: () => boolean;
+  readonly #storesUnseenXid: boolean;
   #copy: PreparedCopy | undefined;
   #usable = true;
 
   /**
    * Throws unless the timeline that `writer` writes has a checkpoint state. Imported timelines and their descendants
-   * have one. `storesUnseenXid` must return false if the WAL that follows may be, or was, ingested by release 0.4.0,
-   * which would leave that field of the checkpoint state stale. `handover` is ignored unless it is from the timeline's
-   * last record.
+   * have one. `handover` is ignored unless it is from the timeline's last record. `storesUnseenXid` must be false if
+   * stored layers follow, because their checkpoint states may not update that field.
    */
-  constructor(writer: TimelineWriter, storesUnseenXid = () => true, handover?: Handover) {
+  constructor(writer: TimelineWriter, handover?: Handover, storesUnseenXid = true) {
     const state = writer.get(CHECKPOINT_STATE_KEY);
     if (state === undefined) throw new Error('cannot ingest WAL into a timeline without checkpoint state');
     this.#writer = writer;
@@ -163,7 +162,7 @@ export class Ingest {
       this.#writer.put(
         CHECKPOINT_STATE_KEY,
         endLsn,
-        encodeImage(this.#storesUnseenXid() ? state : withoutUnseenXid(state)),
+        encodeImage(this.#storesUnseenXid ? state : withoutUnseenXid(state)),
       );
       this.#checkpoint.changed = false;
     }

@@ -150,7 +150,7 @@ async function ingestInThread(threads: IngestThreads, timeline: Timeline, ingest
   for (const chunk of chunksOf(timeline.lastRecordLsn, toLsn)) await threaded.push(chunk);
   await threaded.finish();
   assert.equal(isFailed, false);
-  return new Ingest(timeline, undefined, handover);
+  return new Ingest(timeline, handover);
 }
 
 /** Asserts that every key has the reference's value at each of the LSNs, and that both find the same records there. */
@@ -236,7 +236,7 @@ test('a worker thread and the main thread ingest the same WAL into identical lay
     const first = ingestHere(timeline, new Ingest(timeline), recordEnds[10]!);
     await timeline.flush();
     if (isThreaded) await ingestInThread(threads, timeline, first, copyLsn);
-    else ingestHere(timeline, new Ingest(timeline, undefined, first.handover), copyLsn);
+    else ingestHere(timeline, new Ingest(timeline, first.handover), copyLsn);
     await timeline.flush();
     files.push(timeline.index.layers.map((layer) => readFileSync(layerPath(timeline.directory, layer))));
     await timelines.close();

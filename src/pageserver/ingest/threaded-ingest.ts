@@ -34,7 +34,7 @@ export interface IngestJob extends BatchStart {
   readonly answered: Int32Array;
 }
 
-export type ToThread = { readonly lsn: Lsn; readonly bytes: ArrayBuffer; readonly storesUnseenXid: boolean } | 'end';
+export type ToThread = { readonly lsn: Lsn; readonly bytes: ArrayBuffer } | 'end';
 
 export type FromThread =
   | { readonly kind: 'read'; readonly request: HistoryRequest }
@@ -43,8 +43,6 @@ export type FromThread =
 
 export interface ThreadedIngestOptions {
   readonly timeline: Timeline;
-  /** See the parameter of this name in the constructor of `Ingest`. */
-  readonly storesUnseenXid?: (() => boolean) | undefined;
   /** Called when all complete records before `receivedLsn` have become visible. */
   readonly onProgress: (receivedLsn: Lsn, handover: Handover) => void;
   /**
@@ -164,10 +162,9 @@ export class ThreadedIngest {
   async push(chunk: WalChunk): Promise<void> {
     const { lsn } = chunk;
     const { buffer: bytes } = new Uint8Array(chunk.bytes);
-    const storesUnseenXid = this.#options.storesUnseenXid?.() ?? true;
     this.#chunks.push(chunk);
     this.#sentLsn = Math.max(this.#sentLsn, lsn + chunk.bytes.length);
-    this.#port.postMessage({ lsn, bytes, storesUnseenXid } satisfies ToThread, [bytes]);
+    this.#port.postMessage({ lsn, bytes } satisfies ToThread, [bytes]);
     if (!this.#isOver) this.#idle.refresh();
     while (this.#inFlightBytes > IN_FLIGHT_BYTES_MAX) await this.#changed.promise;
   }

@@ -42,8 +42,6 @@ export interface WalReceiverOptions {
   readonly log: Logger;
   /** Repairs a corrupt layer that ingest has tried to read. */
   readonly repair?: (damage: LayerCorruptError) => Promise<void>;
-  /** See the parameter of this name in the constructor of `Ingest`. */
-  readonly storesUnseenXid?: (() => boolean) | undefined;
   /** Worker threads for timelines that lag behind. If absent, the main thread ingests all WAL. */
   readonly threads?: IngestThreads;
   readonly idleMs?: number;
@@ -416,7 +414,7 @@ export class WalReceiver {
 
   /** Moves ingest to a worker thread if the backlog is large and a thread is free. `chunk` has just been ingested. */
   #startThread(reception: Reception, timeline: Timeline, stream: Stream, chunk: WalChunk): ThreadedIngest | undefined {
-    const { threads, timelines, storesUnseenXid } = this.#options;
+    const { threads, timelines } = this.#options;
     const { ingest, commitLsns, receivedLsn, threadFromLsn } = reception;
     // The thread starts at the end of the last record, which must therefore lie in this chunk.
     if (ingest === undefined || timeline.lastRecordLsn <= Math.max(chunk.lsn, threadFromLsn)) return undefined;
@@ -425,7 +423,6 @@ export class WalReceiver {
     reception.ingest = undefined;
     return threads.takeOver(ingest, {
       timeline,
-      storesUnseenXid,
       onProgress: (lsn, handover) => {
         reception.handover = handover;
         timelines.moved(timeline);
@@ -444,7 +441,7 @@ export class WalReceiver {
     let count = 0;
     let abortCount = 0;
     const repair = (damage: LayerCorruptError): Promise<void> => this.#options.timelines.repair(damage);
-    const newIngest = (): Ingest => new Ingest(timeline, this.#options.storesUnseenXid, reception.handover);
+    const newIngest = (): Ingest => new Ingest(timeline, reception.handover);
     for (let record = reader.next(); record !== undefined;) {
       if (timeline.isStopped) throw new IngestStopped(new Error('the timeline was closed or deleted'));
       try {

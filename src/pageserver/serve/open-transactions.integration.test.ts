@@ -24,7 +24,7 @@ const FIRST_XID = 700;
 const PAGE = Buffer.alloc(BLOCK_SIZE);
 pageInit(PAGE, 0);
 
-async function start(context: TestContext, storesUnseenXid?: () => boolean) {
+async function start(context: TestContext, storesUnseenXid = true) {
   const directory = mkdtempSync(join(tmpdir(), 'strata-open-transactions-'));
   const log = createLog({ name: 'test', level: 'silent' });
   const timelines = await Timelines.open(directory, { replay: replayValue, log });
@@ -33,7 +33,7 @@ async function start(context: TestContext, storesUnseenXid?: () => boolean) {
     rmSync(directory, { recursive: true });
   });
   const timeline = await importCluster(timelines);
-  let ingest = new Ingest(timeline, storesUnseenXid);
+  let ingest = new Ingest(timeline, undefined, storesUnseenXid);
   let blockCount = 0;
   const take = (make: Omit<RecordToMake, 'lsn'>): Lsn => {
     ingest.ingest(makeRecord({ ...make, lsn: timeline.lastRecordLsn }));
@@ -88,8 +88,8 @@ test('a checkpoint state without unseenXid makes the search for changes start ea
   assert(foundLsn >= importLsn && foundLsn < importLsn + XID_STEP_BYTES);
 });
 
-test('a diff finds an open transaction that an earlier release ingested in a rolling upgrade', async (context) => {
-  const { write, commit, rereadCount } = await start(context, () => false);
+test('a diff finds an open transaction that an earlier release ingested after a repaired layer', async (context) => {
+  const { write, commit, rereadCount } = await start(context, false);
   write(FIRST_XID, 30);
   commit(FIRST_XID);
   // Release 0.4.0 stores the state only when the rounded nextXid changes.

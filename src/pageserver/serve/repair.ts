@@ -262,7 +262,7 @@ export class Repairs {
     const ingestRecord = async (record: WalRecord): Promise<void> => {
       // Do not store `unseenXid` in the checkpoint state. The layers after the repaired range may come from an earlier
       // release, which would leave it stale.
-      const current = ingest ?? new Ingest(shadow, () => false);
+      const current = ingest ?? new Ingest(shadow, undefined, false);
       // An `Ingest` is unusable after an aborted record, so keep it only if this record succeeds.
       ingest = undefined;
       const preparing = current.prepare(record, { signal, repair });

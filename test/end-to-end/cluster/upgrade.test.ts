@@ -18,7 +18,7 @@ import {
 import { tmpdir } from 'node:os';
 import { dirname, join, relative } from 'node:path';
 import { test } from 'node:test';
-import { LINK_VERSIONS } from '../../../src/cluster/link/protocol.ts';
+import { LINK_VERSIONS } from '../../../src/api/cluster/versions.ts';
 import { noMinio } from '../../clients/programs.ts';
 import { slowIf } from '../../extent.ts';
 import { generator, History, prepare, startWriters } from '../../harness/checked-writers.ts';

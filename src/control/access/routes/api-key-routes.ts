@@ -17,17 +17,11 @@ import type { ApiScope } from '../../routes/serve.ts';
 import { USER_ID } from '../../routes/shapes.ts';
 import type { ApiKeyRow, Metadata } from '../../metadata/metadata.ts';
 import { changeQuota, keyHolder, quotaOf } from '../../quotas/quota-records.ts';
-import { requireClusterVersion } from '../../metadata/settings.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
 import { type Fields, fieldsOf, rejectUnsupportedFields } from '../../routes/request-fields.ts';
 
 const ID = /^[1-9]\d{0,14}$/;
 const SANDBOX_DEFAULTS = { max_branches: 20, branch_ttl_seconds: 7 * 24 * 60 * 60 };
-/**
- * The first cluster version that supports API keys with an expiration time or a sandbox. An earlier control plane would
- * ignore those limits.
- */
-const LIMITS_CLUSTER_VERSION = 8;
 const { body: KEY_BODY } = ROUTES['POST /api_keys'];
 const KEY_FIELDS: Fields = {
   ...fieldsOf(KEY_BODY),
@@ -157,8 +151,6 @@ function termsOf(
         'with the key file',
     );
   }
-  if (sandbox === undefined && expiresAt === null) return terms;
-  requireClusterVersion(context.metadata, LIMITS_CLUSTER_VERSION, 'limit an API key');
   if (sandbox === undefined) return terms;
   if (projectId === undefined) throw new StrataError('bad-request', 'a sandbox key needs a project: set project_id');
   if (scope !== 'all') {

@@ -9,12 +9,9 @@ import { separatePasswords } from '../shared-passwords.ts';
 import { assertDatabaseName, assertRoleName, isClusterDatabase, isReservedRole } from '../../core/identifiers.ts';
 import type { ListedDatabase } from '../../endpoints/catalog.ts';
 import type { BranchRow, RoleRow } from '../../metadata/metadata.ts';
-import { clusterVersionObstacle } from '../../metadata/settings.ts';
 import { remoteHostOf } from '../../routes/answers.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
-
-const GRANTS_CLUSTER_VERSION = 10;
 
 export function registerCatalog({ serve, show, control }: ApiScope): void {
   const { catalog, branches, endpoints, context } = control;
@@ -139,10 +136,6 @@ export function registerCatalog({ serve, show, control }: ApiScope): void {
   serve('POST /projects/:project/branches/:branch/databases/:database/imported_grants', async ({ params, body }) => {
     const branch = await branchToChange(params);
     const { name } = catalog.database(branch.id, params.database);
-    const obstacle = clusterVersionObstacle(context.metadata, GRANTS_CLUSTER_VERSION);
-    if (obstacle !== undefined) {
-      throw new StrataError('conflict', `cannot restore privileges in branch ${branch.name}, because ${obstacle}`);
-    }
     const applied = await endpoints.lifecycle.withAwakeCompute(branch, ({ id }) =>
       context.computeAdmin.applyGrants(id, name, body.grants),
     );

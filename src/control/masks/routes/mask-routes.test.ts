@@ -52,53 +52,27 @@ function failAt(api: Api, wanted: string, message = 'column users.note has no ru
   };
 }
 
-test('rules that release 0.13 does not know are rejected until the cluster has version 15', async () => {
-  await using api = new Api();
-  const settings = new Settings(api.world.metadata);
-  settings.set('cluster-version', '14');
-  const { at, safe, main, refresh } = await maskedTeam(api);
-  await refresh({ ...UNMASKING, rules: rulesWith({ json: { a: { shift: 3, keep_order: true } } }) });
-  const filtered = { databases: { stratadb: { filters: { users: 'id > 0' } } } };
-  for (const [name, rules] of [
-    ['mask', rulesWith({ sql: 'lower(email)', mask: 'email' })],
-    ['cases', rulesWith(JSON.parse('[{"when": "id = 1", "then": "keep"}, "email"]'))],
-    ['filters', filtered],
-  ] as const) {
-    for (const path of [`${at}/masked_branches`, `${safe}/refresh`, `${at}/branches/${main.branch}/masks/check`]) {
-      const { message } = await api.ok(409, 'POST', path, { rules });
-      assert.match(String(message), new RegExp(`cannot use "${name}" in masking rules yet.*strata cluster finalize`));
-    }
-  }
-  settings.set('cluster-version', '15');
-  await refresh({ rules: filtered });
-});
-
 test('a branch gets the newest masks at a full copy or for phone numbers, once the cluster version allows them', async () => {
   await using api = new Api();
   const { metadata, masker } = api.world;
   const settings = new Settings(metadata);
-  settings.set('cluster-version', '14');
+  settings.set('cluster-version', '18');
   const { id, write, refresh } = await maskedTeam(api);
   const run = async (options?: Json) => {
     write();
     return [(await refresh(options)).method, masker.jobs.at(-1)!.maskVersion ?? 1];
   };
-  assert.deepEqual(await run({ full: true }), ['copy', 1]);
+  assert.deepEqual(await run({ full: true }), ['copy', 3]);
   // Release 0.13 stores no version.
   const { maskVersion: _, ...review } = storedReview(metadata, id)!;
   metadata.update('masking_rules', id, { review: JSON.stringify(review) });
-  settings.set('cluster-version', '15');
   assert.deepEqual(await run(), ['changes', 1]);
   failAt(api, 'fill');
   await assert.rejects(run({ full: true }));
   masker.onStep = () => {};
   assert.deepEqual(await run(), ['changes', 1]);
-  assert.deepEqual(await run({ rules: rulesWith('hash') }), ['copy', 2]);
+  assert.deepEqual(await run({ rules: rulesWith('hash') }), ['copy', 3]);
   assert.equal((await refresh()).method, 'none');
-  assert.deepEqual(await run(), ['changes', 2]);
-  settings.set('cluster-version', '17');
-  assert.deepEqual(await run(), ['changes', 2]);
-  assert.deepEqual(await run({ full: true }), ['copy', 3]);
   assert.deepEqual(await run({ rules: rulesWith('phone') }), ['copy', 3]);
   assert.deepEqual(await run(), ['changes', 3]);
   settings.set('cluster-version', '19');

@@ -3,14 +3,13 @@
  * the source. Other callers can only refresh with the stored rules.
  */
 import { AsyncLocalStorage } from 'node:async_hooks';
-import { unreviewedRules } from '../../../api/masks/rules-document.ts';
+import { parseRules, unreviewedRules } from '../../../api/masks/rules-document.ts';
 import { StrataError, toStrataError } from '../../../base/errors.ts';
 import { reportProgress } from '../../../base/request-progress.ts';
 import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
 import { requestEntry } from '../../audit/request-audit.ts';
 import { currentConsent } from '../../core/consent.ts';
 import { restrictMaskSource } from '../../branches/restricting.ts';
-import { acceptRules } from '../../core/rules-gate.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
 import { doubtfulRules, markAccepted, requireSafe } from '../exposures.ts';
 import { maskedTables, previewOf, problemsOf, suggestions, tryRules } from '../inspection.ts';
@@ -35,7 +34,7 @@ export function registerMasks(api: ApiScope): void {
 
   serve('POST /projects/:project/branches/:branch/masks/check', async (request) => {
     const { metadata } = control.context;
-    const given = acceptRules(metadata, request.body.rules);
+    const given = parseRules(request.body.rules);
     const consent = currentConsent();
     const state = await headOf(request.branch);
     if (request.query.sample === 'true') {
@@ -55,7 +54,7 @@ export function registerMasks(api: ApiScope): void {
 
   serve('POST /projects/:project/branches/:branch/masks/preview', async (request) => {
     request.access.requireOnBranch('rows.read', request.params.project, request.params.branch);
-    const given = acceptRules(control.context.metadata, request.body.rules);
+    const given = parseRules(request.body.rules);
     const state = await headOf(request.branch);
     const { rules } = await rulesForTrial(control, request.access, state, given);
     return previewOf(control, state, rules, request.body);
@@ -83,7 +82,7 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
       const next = 'request a read_only endpoint, and create a child branch for writing';
       throw new StrataError('bad-request', `a masked branch cannot have a read-write endpoint: ${next}`);
     }
-    const [given, consent] = [acceptRules(metadata, body.rules), currentConsent()];
+    const [given, consent] = [parseRules(body.rules), currentConsent()];
     const source = branches.ready(project.id, sourceId);
     const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, source, each)));
     masks.requireSupported(source);
@@ -125,7 +124,7 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
     if (document !== undefined || rereads || isFull === true || acceptsRisks) {
       access.requireOnBranch('masks.manage', params.project, sourceOf(metadata, masked).id);
     }
-    const given = document && acceptRules(metadata, document);
+    const given = document && parseRules(document);
     const rulesFor = (state: SourceState) => {
       const stored = storedRules(metadata, masked.branch.id);
       const rules = rereads ? requireReference(given ?? stored) : given!;

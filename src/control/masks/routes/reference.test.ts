@@ -3,7 +3,6 @@ import { test } from 'node:test';
 import { Api } from '../../../../test/clients/control-api.ts';
 import { addBranch, team } from '../../../../test/harness/team.ts';
 import { recordTransfer } from '../../access/lineage.ts';
-import { Settings } from '../../metadata/settings.ts';
 
 const rulesWith = (reference: string) => ({
   reference,
@@ -47,8 +46,6 @@ test("a reference in the source's project must have started without rows, and ha
   }
   await api.ok(201, 'POST', '/projects', { project: { name: 'empty' } });
   assert.match(String((await check(409, 'empty'))['message']), /is ambiguous: use \S+\/br-/);
-  new Settings(metadata).set('cluster-version', '14');
-  assert.match(String((await check(409, 'empty'))['message']), /cannot use "reference" in masking rules yet/);
 });
 
 test('a check and a preview read the reference as a new branch does, and use stored seeds once it is gone', async () => {

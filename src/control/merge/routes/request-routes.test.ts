@@ -124,12 +124,11 @@ test("one caller cannot add, change or remove another caller's conflict resoluti
   assert.deepEqual([...resolvedConflicts(metadata, pair, '').keys()].toSorted(), ['a1', 'c3']);
 });
 
-test('merge requests and merges of schema-only branches are rejected before cluster version 8', async () => {
+test('the merge of a schema-only branch is rejected during the upgrade of a cluster', async () => {
   await using api = new Api();
-  const { project, main, developer, asking } = await setUp(api);
+  const { project, main, developer } = await setUp(api);
   const bare = await addBranch(api, project, { init_source: 'schema-only' }, developer);
-  new Settings(api.world.control.context.metadata).set('cluster-version', '7');
-  await api.refused(409, ['strata cluster finalize'], ...asking(bare, main, developer));
+  new Settings(api.world.control.context.metadata).set('cluster-version', '18');
   const merge = { source_branch_id: bare.branch };
   await api.refused(409, ['finalize'], 'POST', `/projects/${project}/branches/${main.branch}/merge`, { merge });
 });

@@ -1,5 +1,6 @@
 /** Checks and stores what the author attaches to a merge request: a script, and masking rules for new columns. */
 import { hash } from 'node:crypto';
+import { parseRules } from '../../../api/masks/rules-document.ts';
 import type { RulesDocument } from '../../../api/masks/rules-document.ts';
 import type { ScriptStatement } from '../../../api/scripts/script-runner.ts';
 import type { RequestAttachments } from '../../../api/v2/merges.ts';
@@ -7,17 +8,12 @@ import type { ScriptInput } from '../../../api/v2/rehearsal/scripts.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { MergedPair } from '../../branches/merge-records.ts';
 import { refusalsOf, requireAllowed } from '../../core/branch-traits.ts';
-import { acceptRules } from '../../core/rules-gate.ts';
 import type { Metadata } from '../../metadata/metadata.ts';
 import { db } from '../../metadata/query.ts';
-import { requireClusterVersion } from '../../metadata/settings.ts';
 import type { MergeParts } from '../merge-parts.ts';
 import { type MergeRequestRow, voidReviews } from '../request-records.ts';
 import { partialRunOf, scriptOf, type ScriptSummary, statementsOf } from './script-records.ts';
 import { normalizeScript, splitScript } from './script-text.ts';
-
-/** The first cluster version with attachments. An earlier control plane would merge without the script. */
-const CLUSTER_VERSION = 10;
 
 export function rejectsScripts(metadata: Metadata, { source, branch }: MergedPair): boolean {
   return (refusalsOf(metadata, branch).script_target ?? refusalsOf(metadata, source).script_source) !== undefined;
@@ -34,11 +30,10 @@ export function attach(parts: MergeParts, request: MergeRequestRow, asked: Reque
   const { metadata } = parts.context;
   const { script, masking_rules: rules } = asked;
   if (script === undefined && rules === undefined) return;
-  requireClusterVersion(metadata, CLUSTER_VERSION, 'attach anything');
   const { id } = request;
   const stored = { id, script_sql: null, masking_rules: null, ...metadata.byId('merge_attachments', id) };
   const change = { revision: request.revision + 1, script: request.script, script_run: request.script_run };
-  if (rules !== undefined) stored.masking_rules = rules && JSON.stringify(checkedProposal(metadata, rules));
+  if (rules !== undefined) stored.masking_rules = rules && JSON.stringify(checkedProposal(rules));
   if (script !== undefined) {
     const sql = script && normalizeScript(script.sql);
     const statements = sql === null ? [] : splitScript(sql);
@@ -92,8 +87,8 @@ function requireAppliedPart(
   );
 }
 
-function checkedProposal(metadata: Metadata, document: RulesDocument): RulesDocument {
-  const { databases } = acceptRules(metadata, document);
+function checkedProposal(document: RulesDocument): RulesDocument {
+  const { databases } = parseRules(document);
   for (const { name, largeObjects, comments, defaults, reviewedObjects = [], filters = [] } of databases) {
     if (![largeObjects, comments, defaults].includes('keep') && reviewedObjects.length + filters.length === 0) continue;
     const next = `keep only the key "tables" of database ${name}`;
