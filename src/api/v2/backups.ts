@@ -42,7 +42,7 @@ const metadata = record({
   branches: list(
     record(
       { timeline_id: timelineId, is_ready: flag, merged_lsn: lsn },
-      { layout: record({ home_timeline_id: timelineId, version: count }) },
+      { branch_id: text, job_mark: text, layout: record({ home_timeline_id: timelineId, version: count }) },
     ),
   ),
 });

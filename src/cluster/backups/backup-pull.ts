@@ -68,6 +68,8 @@ function remoteSource(api: BackupApi, { files }: BackupKeys): BackupSource {
         timelineId: branch.timeline_id,
         isReady: branch.is_ready,
         recordedLsn: parseLsn(branch.merged_lsn),
+        branchId: branch.branch_id,
+        jobMark: branch.job_mark,
         ...(layout && { layout: { homeTimelineId: layout.home_timeline_id, version: layout.version } }),
       }));
     },

@@ -111,10 +111,12 @@ function clusterSource(options: BackupServiceOptions): ClusterBackupSource {
 
 async function readMetadata(source: BackupSource, scratchPath: string): Promise<BackupMetadata> {
   try {
-    const branches = (await source.copyState(scratchPath)).map(({ timelineId, isReady, recordedLsn, layout }) => ({
-      timeline_id: timelineId,
-      is_ready: isReady,
-      merged_lsn: formatLsn(recordedLsn),
+    const branches = (await source.copyState(scratchPath)).map(({ layout, ...branch }) => ({
+      timeline_id: branch.timelineId,
+      is_ready: branch.isReady,
+      merged_lsn: formatLsn(branch.recordedLsn),
+      branch_id: branch.branchId,
+      job_mark: branch.jobMark,
       ...(layout && { layout: { home_timeline_id: layout.homeTimelineId, version: layout.version } }),
     }));
     const compressed = await promisify(gzip)(await readFile(scratchPath));

@@ -40,7 +40,7 @@ test('a metadata backup omits the object store and safekeepers, and disables sub
   const path = join(directory, STATE_FILE_NAME);
   for (let count = 0; count < 2; count++) {
     const timelines = await copyMetadata(world.metadata, path);
-    assert.deepEqual(timelines, [{ timelineId: branch.timeline_id, isReady: true, recordedLsn: 0 }]);
+    assert.partialDeepStrictEqual(timelines, [{ timelineId: branch.timeline_id, isReady: true, recordedLsn: 0 }]);
   }
   assert.deepEqual(readdirSync(directory), [STATE_FILE_NAME]);
   assert.equal(statSync(path).mode & 0o777, 0o600);

@@ -11,12 +11,14 @@
 import { closeSync, fsyncSync, openSync } from 'node:fs';
 import { DatabaseSync } from 'node:sqlite';
 import { newLeftoverSlot } from './follows.ts';
+import { ORDINARY } from './kinds/branch-kinds.ts';
 import { db, lit } from './query.ts';
 import type { Shard } from './shard-layouts.ts';
 import { SqliteStatements } from './sqlite-statements.ts';
-import type { Metadata } from './metadata.ts';
+import type { BranchRow, Metadata } from './metadata.ts';
 
 type Statements = Pick<SqliteStatements, 'all' | 'run'>;
+type BranchUpdate = (id: string, values: Partial<Omit<BranchRow, 'id'>>) => unknown;
 
 export interface BranchTimeline {
   readonly timelineId: string;
@@ -28,6 +30,13 @@ export interface BranchTimeline {
    * metadata would list changes that the backup lacks.
    */
   readonly recordedLsn: number;
+  /** This and `jobMark` are undefined in the copy of a cluster that runs a release before 0.20.0. */
+  readonly branchId?: string | undefined;
+  /**
+   * Changes before the timeline gets data that is safe only with its record in the metadata: a merge, a masked refresh,
+   * or the rows of a branch that has just been restricted, cut over or denied its outbound connections.
+   */
+  readonly jobMark?: string | undefined;
   /**
    * Set if the timeline is one of the shards in a branch's most recent shard layout. That includes the home shard, and
    * applies even if the branch is no longer sharded. The fields identify the layout.
@@ -64,6 +73,11 @@ export async function copyMetadata(metadata: Metadata, path: string): Promise<Br
         row.isolated_lsn,
         ...[row.from_lsn, row.into_lsn, row.masked_lsn, row.refreshed_lsn, row.moved_lsn].map((lsn) => lsn ?? 0),
       ),
+      branchId: row.id,
+      jobMark: [
+        ...[row.into_lsn, row.started_xid, row.refreshed_lsn, row.refreshing_lsn],
+        ...[row.restricted, row.follow_method, row.allows_outbound],
+      ].join(),
       ...(layouts.has(row.id) && { layout: layouts.get(row.id)! }),
     }));
   } finally {
@@ -73,6 +87,36 @@ export async function copyMetadata(metadata: Metadata, path: string): Promise<Br
   fsyncSync(file);
   closeSync(file);
   return timelines;
+}
+
+/** Marks the branches of these timelines as removed in the copy at `path`, durably. */
+export function removeBranches(path: string, timelineIds: readonly string[]): void {
+  if (timelineIds.length === 0) return;
+  using copy = new DatabaseSync(path);
+  const statements = new SqliteStatements(copy);
+  const update: BranchUpdate = (id, values) =>
+    statements.run(db.updateTable('branches').set(values).where('id', '=', id));
+  copy.exec('PRAGMA synchronous = FULL; BEGIN');
+  for (const timelineId of timelineIds) {
+    const [row] = statements.all(db.selectFrom('branches').selectAll().where('timeline_id', '=', timelineId));
+    markRemoved(statements, update, row!, Date.now());
+  }
+  copy.exec('COMMIT');
+}
+
+/** For a branch whose timeline is gone. The next start of the control plane deletes its rows. */
+export function markRemoved(copy: Statements, update: BranchUpdate, row: BranchRow, nowMs: number): void {
+  // The job of a branch that is still being created either creates the timeline, or fails and removes the branch.
+  if (row.state === 'init') return;
+  const removed = { deleted_at: nowMs, recoverable_until: null };
+  update(row.id, { ...removed, ...ORDINARY, is_default: 0 });
+  copy.run(db.updateTable('endpoints').set({ deleted_at: nowMs }).where('branch_id', '=', row.id));
+  copy.run(db.updateTable('branches').set({ parent_id: null, parent_lsn: null }).where('parent_id', '=', row.id));
+  if (row.is_default === 0) return;
+  const others = db.selectFrom('branches').select('id').where('project_id', '=', row.project_id);
+  const [heir] = copy.all(others.where('kind', '=', 'branch').where('deleted_at', 'is', null).orderBy('created_at'));
+  if (heir === undefined) copy.run(db.updateTable('projects').set(removed).where('id', '=', row.project_id));
+  else update(heir.id, { is_default: 1 });
 }
 
 function layoutsByBranch(copy: SqliteStatements): Map<string, NonNullable<BranchTimeline['layout']>> {
@@ -100,6 +144,19 @@ function branchesWithLsns() {
     'deleted_at',
     'passwords_lsn',
     'isolated_lsn',
+    'restricted',
+    'follow_method',
+    'allows_outbound',
+    eb
+      .selectFrom('started_merges')
+      .select(({ fn }) => fn<string | null>('group_concat', ['xid']).as('xids'))
+      .whereRef('into_timeline_id', '=', 'timeline_id')
+      .as('started_xid'),
+    eb
+      .selectFrom('masked_refreshes')
+      .select(({ fn }) => fn.max('from_lsn').as('lsn'))
+      .whereRef('masked_refreshes.timeline_id', '=', 'branches.timeline_id')
+      .as('refreshing_lsn'),
     eb
       .selectFrom('ids_moves')
       .select(({ fn }) => fn.max('lsn').as('lsn'))

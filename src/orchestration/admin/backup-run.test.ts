@@ -1,8 +1,13 @@
 import assert from 'node:assert/strict';
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
+import { World } from '../../../test/harness/fake-world.ts';
+import { StrataError } from '../../base/errors.ts';
+import { copyMetadata } from '../../control/metadata/metadata-copy.ts';
+import { type BranchRow, Metadata, STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
+import { db } from '../../control/metadata/query.ts';
 import { FileSystemStore } from '../../object-store/file-system-store.ts';
 import { indexObjectName } from '../../pageserver/remote/object-names.ts';
 import { encodeRemoteIndex } from '../../pageserver/remote/remote-index.ts';
@@ -48,13 +53,11 @@ async function backUp(
   const source: BackupSource = {
     store,
     readKeys: async () => new Map(),
-    copyState: async () => [
-      ...branch.shards.map((name) => ({
-        ...row(name),
-        layout: { homeTimelineId: idOf('a'), version: branch.version },
-      })),
-      ...branch.removed.map(row),
-    ],
+    copyState: async (path) => {
+      writeFileSync(path, '');
+      const layout = { homeTimelineId: idOf('a'), version: branch.version };
+      return [...branch.shards.map((name) => ({ ...row(name), layout })), ...branch.removed.map(row)];
+    },
     storeHead: async (timelineId) => {
       await upload(timelineId[0]!, ++lastLsn);
       return lastLsn;
@@ -100,4 +103,71 @@ test("a backup captures all shards again if the branch's shard layout changes me
     backUp(context, (branch) => Object.assign(branch, layout, { version: 2 }));
   assert.deepEqual(await change({ shards: ['a', 'c', 'b'] }), { a: 2, b: 2, c: 2 });
   assert.deepEqual(await change({ shards: ['a'], removed: ['b'] }), { a: 2, b: 3 });
+});
+
+/** Backs up a platform on which `act` runs after each copy of the metadata. Returns the branches of the backup. */
+async function backUpBusy(
+  context: TestContext,
+  act: (world: World, create: () => Promise<BranchRow>, copyCount: number) => Promise<unknown>,
+) {
+  const directory = mkdtempSync(join(tmpdir(), 'strata-backup-run-'));
+  const store = await FileSystemStore.open(join(directory, 'store'));
+  await using world = new World();
+  const { project } = await world.control.projects.create({});
+  await world.control.operations.idle();
+  let [copyCount, lsn] = [0, 0];
+  const create = async () => (await world.control.branches.create(project, { name: `after-${copyCount}` }, [])).branch;
+  const source: BackupSource = {
+    store,
+    readKeys: async () => new Map(),
+    storeShards: async () => [],
+    copyState: async (path) => {
+      const timelines = await copyMetadata(world.metadata, path);
+      assert(++copyCount < 10, 'the backup does not end');
+      await act(world, create, copyCount);
+      return timelines;
+    },
+    storeHead: async (timelineId) => {
+      const owner = db.selectFrom('branches').select('id').where('timeline_id', '=', timelineId);
+      if (!world.metadata.has(owner)) throw new StrataError('not-found', 'no such timeline');
+      const own = { tenantId, timelineId, generation: 1, sequence: ++lsn, isDeleted: false };
+      const lsns = { startLsn: 0, startRecordLsn: 0, diskConsistentLsn: lsn, diskConsistentRecordLsn: 0 };
+      const timeline = { ...own, ...lsns, pgVersion: 17, ancestor: undefined, layers: [] } as const;
+      await store.put(indexObjectName(own), encodeRemoteIndex({ ...own, timeline, layers: [] }));
+      return own.sequence;
+    },
+  };
+  const file = { version: 1, platform: 'ours', strataVersion: '1', startedAtMs: 1 } as const;
+  const target = await BackupDirectory.open(join(directory, 'backup'), file);
+  context.after(() => {
+    target.close();
+    rmSync(directory, { recursive: true, force: true });
+  });
+  await new BackupRun(source, target, new AbortController().signal).run();
+  const indexes = await listIndexes(await FileSystemStore.open(target.partial));
+  const metadata = Metadata.open(join(target.partial, STATE_FILE_NAME));
+  const rows = metadata.all(db.selectFrom('branches').selectAll().where('deleted_at', 'is', null).orderBy('name'));
+  metadata.close();
+  assert.deepEqual([...indexes.keys()].sort(), rows.map((row) => row.timeline_id).sort());
+  return rows.map(({ name, restricted }) => (restricted ? `${name} (restricted)` : name));
+}
+
+test('a backup ends although branches keep being created and removed', async (context) => {
+  assert.deepEqual(await backUpBusy(context, (_world, create) => create()), ['after-1', 'main']);
+  let last: BranchRow | undefined;
+  const replace = async (world: World, create: () => Promise<BranchRow>): Promise<void> => {
+    if (last !== undefined) world.control.branches.remove(last);
+    await world.control.operations.idle();
+    last = await create();
+  };
+  assert.deepEqual(await backUpBusy(context, replace), ['main']);
+});
+
+test('a backup never has the data of a branch without a restriction that preceded that data', async (context) => {
+  let branch: BranchRow;
+  const branches = await backUpBusy(context, async (world, create, copyCount) => {
+    if (copyCount === 1) branch = await create();
+    if (copyCount === 2) world.metadata.update('branches', branch.id, { restricted: 1 });
+  });
+  assert.deepEqual(branches, ['after-1 (restricted)', 'main']);
 });

@@ -1,24 +1,27 @@
 /**
- * Takes one backup of the running platform. Each branch is captured at some point after the backup began, and the
- * metadata is captured last.
+ * Takes one backup of the running platform. It consists of one copy of the metadata, the *cut*, and of each timeline in
+ * that copy at some point after the backup began.
  *
- * - Step 1: copy the metadata (control/metadata/metadata-copy.ts). For each branch in it, and for its ancestors, upload
- *   all acknowledged commits to the object store and capture the newest index. That index lists the layers of the
- *   branch's whole history, up to the end of a WAL record.
- * - Step 2: copy the layers that the backup directory lacks, and verify them against the length and CRC32 in the index.
- * - Step 3: repeat from step 1 until every branch in the metadata is captured. Only then is the backup consistent:
- *   branches created meanwhile are included, and deleted ones are left out.
- * - Step 4: replace the older backup's indexes, metadata and secrets (backup-directory.ts), and delete unreferenced
- *   layers.
+ * - Step 1: copy the metadata (control/metadata/metadata-copy.ts). *Capture* each branch in it, and its ancestors:
+ *   upload all acknowledged commits to the object store, and read the newest index. That index lists the layers of the
+ *   branch's whole history, up to the end of a WAL record. Copy the layers that the backup directory lacks.
+ * - Step 2: copy the metadata again, as the cut. Capture the timelines that are new, and those of which the cut records
+ *   a later LSN than the captured one, such as a merge or the replacement of inherited passwords.
+ * - Step 3: these timelines are now ahead of the cut, as after a crash. A further copy of the metadata shows whether a
+ *   job has changed one of them meanwhile, of which the cut would know nothing. If so, that copy becomes the cut, and
+ *   step 2 is repeated. Later branches do not matter, and those that were removed meanwhile are removed from the cut.
+ * - Step 4: copy the remaining layers. Replace the older backup's indexes, metadata and secrets (backup-directory.ts),
+ *   and delete unreferenced layers.
  *
  * The backup blocks neither compaction nor garbage collection. If a layer disappears before it is copied, its branch is
  * captured again from the next index. A child's branch point is always readable in its captured parent: storage retains
- * that point while the child exists, and a child deleted before the last metadata copy is not in the backup.
+ * that point while the child exists, and a child that was removed before the capture is not in the backup.
  *
  * The shards of a branch are captured together. All are captured again if one must be, or if the layout in the metadata
  * has changed. Layout versions only increase, so a layout that is the same before and after the capture is the layout
  * of the captured points.
  */
+import { rename } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
@@ -27,7 +30,7 @@ import { makeDirectories } from '../../base/disk/directories.ts';
 import { replaceFile, syncDirectory } from '../../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { ByteProgress } from '../../base/format.ts';
-import type { BranchTimeline } from '../../control/metadata/metadata-copy.ts';
+import { type BranchTimeline, removeBranches } from '../../control/metadata/metadata-copy.ts';
 import { STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
 import { isObjectError } from '../../object-store/object-store.ts';
 import { type IndexName, INDEXES_PREFIX, indexObjectName } from '../../pageserver/remote/object-names.ts';
@@ -74,7 +77,10 @@ export class BackupRun {
   readonly #signal: AbortSignal;
   readonly #taken = new Map<string, CapturedTimeline>();
   readonly #absentCounts = new Map<string, number>();
-  /** Shard layout by timeline ID, from the latest copy of the metadata. */
+  #cut: readonly BranchTimeline[] = [];
+  /** The timelines that were captured after the cut, and that no later copy of the metadata has vouched for. */
+  readonly #ahead = new Set<string>();
+  /** Shard layout by timeline ID, from the cut. */
   #layouts = new Map<string, BranchTimeline['layout']>();
   #stored: StoredLayers | undefined;
   #layers: BackupLayers | undefined;
@@ -100,29 +106,37 @@ export class BackupRun {
   async run(): Promise<BackupContent> {
     this.#stored = await this.#target.openLayers();
     this.#layers = new BackupLayers(this.#source.store, this.#target.incoming, this.#stored, this.#signal);
-    const recordedLsns = new Map<string, number>();
+    const [cutPath, laterPath] = [this.#target.partial, this.#target.incoming].map((at) => join(at, STATE_FILE_NAME));
+    const copyLayers = async (): Promise<boolean> => {
+      const changed = await this.#layers!.copy(this.#indexes());
+      for (const timelineId of changed) this.#taken.delete(timelineId);
+      return changed.size === 0;
+    };
+    this.#adopt(await this.#source.copyState(cutPath!));
+    await this.#takeTimelines();
+    await copyLayers();
+    this.#adopt(await this.#source.copyState(cutPath!));
     for (;;) {
-      const branches = await this.#source.copyState(join(this.#target.partial, STATE_FILE_NAME));
-      for (const { timelineId, recordedLsn, layout } of branches) {
-        if (!isDeepStrictEqual(layout, this.#layouts.get(timelineId))) this.#taken.delete(timelineId);
-        const takenLsn = this.#taken.get(timelineId)?.index.timeline.diskConsistentLsn ?? 0;
-        if (recordedLsn > (recordedLsns.get(timelineId) ?? 0) && recordedLsn >= takenLsn)
-          this.#taken.delete(timelineId);
-        recordedLsns.set(timelineId, recordedLsn);
+      await this.#takeTimelines();
+      if (this.#ahead.size > 0 || this.#absent().length > 0) {
+        const later = await this.#source.copyState(laterPath!);
+        const removed = this.#compare(later);
+        if (removed === undefined) {
+          const absent = this.#absent().filter((id) => later.some((each) => each.timelineId === id && each.isReady));
+          await rename(laterPath!, cutPath!);
+          this.#adopt(later);
+          await this.#waitFor(absent);
+          continue;
+        }
+        removeBranches(cutPath!, [...removed]);
+        this.#cut = this.#cut.filter(({ timelineId }) => !removed.has(timelineId));
+        this.#ahead.clear();
       }
-      this.#layouts = new Map(branches.map(({ timelineId, layout }) => [timelineId, layout]));
-      const timelineIds = branches.map(({ timelineId }) => timelineId);
-      const hasNews = await this.#takeTimelines(timelineIds);
-      const absent = branches.filter(({ timelineId, isReady }) => isReady && !this.#taken.has(timelineId));
-      if (!hasNews && absent.length === 0) {
-        const wanted = this.#withAncestors(timelineIds);
-        for (const timelineId of this.#taken.keys()) if (!wanted.has(timelineId)) this.#taken.delete(timelineId);
-        await this.#writeFiles();
-        const branchCount = branches.filter(({ isReady }) => isReady).length;
-        return { sizeBytes: sizeOf(this.#indexes()), branchCount };
-      }
-      for (const timelineId of await this.#layers.copy(this.#indexes())) this.#taken.delete(timelineId);
-      await this.#waitFor(absent.map(({ timelineId }) => timelineId));
+      const wanted = this.#withAncestors(this.#cut.map(({ timelineId }) => timelineId));
+      for (const timelineId of this.#taken.keys()) if (!wanted.has(timelineId)) this.#taken.delete(timelineId);
+      if (!(await copyLayers())) continue;
+      await this.#writeFiles();
+      return { sizeBytes: sizeOf(this.#indexes()), branchCount: this.#cut.filter(({ isReady }) => isReady).length };
     }
   }
 
@@ -131,17 +145,59 @@ export class BackupRun {
     await this.#stored?.removeOthers(this.layers);
   }
 
+  /** Makes a new copy of the metadata the cut, and discards the captured timelines that are too old for it. */
+  #adopt(branches: readonly BranchTimeline[]): void {
+    const recordedLsns = new Map(this.#cut.map(({ timelineId, recordedLsn }) => [timelineId, recordedLsn]));
+    for (const { timelineId, recordedLsn, layout } of branches) {
+      if (!isDeepStrictEqual(layout, this.#layouts.get(timelineId))) this.#taken.delete(timelineId);
+      const takenLsn = this.#taken.get(timelineId)?.index.timeline.diskConsistentLsn ?? 0;
+      if (recordedLsn > (recordedLsns.get(timelineId) ?? 0) && recordedLsn >= takenLsn) this.#taken.delete(timelineId);
+    }
+    this.#cut = branches;
+    this.#layouts = new Map(branches.map(({ timelineId, layout }) => [timelineId, layout]));
+    this.#ahead.clear();
+  }
+
   /**
-   * Adds to the backup the newest index of each timeline that it still lacks, and of their ancestors. Returns true if
-   * it added any.
+   * Returns the timelines of the cut whose branches have been removed since. Returns undefined if the cut does not
+   * describe the captured timelines.
    */
-  async #takeTimelines(timelineIds: readonly string[]): Promise<boolean> {
+  #compare(later: readonly BranchTimeline[]): Set<string> | undefined {
+    const byTimeline = new Map(later.map((each) => [each.timelineId, each]));
+    const readyIds = new Set(later.filter(({ isReady }) => isReady).map(({ branchId }) => branchId));
+    const removed = new Set<string>();
+    for (const { timelineId, branchId, isReady, jobMark, layout } of this.#cut) {
+      const now = byTimeline.get(timelineId);
+      if (jobMark === undefined) return undefined;
+      if (now === undefined || (isReady && !this.#taken.has(timelineId))) {
+        if (readyIds.has(branchId) || layout !== undefined) return undefined;
+        removed.add(timelineId);
+      } else if (this.#ahead.has(timelineId) && !isDeepStrictEqual([jobMark, layout], [now.jobMark, now.layout])) {
+        return undefined;
+      }
+    }
+    return removed;
+  }
+
+  /** Returns the timelines of the cut's ready branches that storage did not have. */
+  #absent(): string[] {
+    return this.#cut.flatMap(({ timelineId, isReady }) => (isReady && !this.#taken.has(timelineId) ? timelineId : []));
+  }
+
+  #capture(timeline: CapturedTimeline): void {
+    const { timelineId } = timeline.index.timeline;
+    this.#taken.set(timelineId, timeline);
+    this.#ahead.add(timelineId);
+  }
+
+  /** Adds to the backup the newest index of each timeline of the cut that it still lacks, and of their ancestors. */
+  async #takeTimelines(): Promise<void> {
     const { store } = this.#source;
-    let hasNews = false;
-    let wanted = [...new Set([...timelineIds.filter((id) => !this.#taken.has(id)), ...this.#lackingAncestors()])];
+    const lacking = this.#cut.map(({ timelineId }) => timelineId).filter((id) => !this.#taken.has(id));
+    let wanted = [...new Set([...lacking, ...this.#lackingAncestors()])];
     while (wanted.length > 0) {
       for (const homeId of new Set(wanted.flatMap((id) => this.#layouts.get(id)?.homeTimelineId ?? []))) {
-        if (await this.#takeShards(homeId)) hasNews = true;
+        await this.#takeShards(homeId);
       }
       const lsns = await this.#bringToStore(wanted.filter((id) => this.#layouts.get(id) === undefined));
       // List the indexes of all timelines once, rather than once per timeline. Each listing may have to read a
@@ -150,19 +206,17 @@ export class BackupRun {
       await forEachLimited(lsns, TIMELINES_AT_A_TIME, async ([timelineId, lsn]) => {
         this.#signal.throwIfAborted();
         const taken = await this.#take(timelineId, indexes.get(timelineId) ?? [], lsn);
-        if (taken === undefined) return this.#leaveOut(timelineId);
-        this.#taken.set(timelineId, taken);
-        hasNews = true;
+        if (taken === undefined) this.#leaveOut(timelineId);
+        else this.#capture(taken);
       });
       wanted = this.#lackingAncestors();
     }
-    return hasNews;
   }
 
   /**
    * Adds the timeline indexes of all shards of a branch to the backup. Adds none of them if any shard has been deleted.
    */
-  async #takeShards(homeId: string): Promise<boolean> {
+  async #takeShards(homeId: string): Promise<void> {
     const members = [...this.#layouts].flatMap(([id, layout]) => (layout?.homeTimelineId === homeId ? id : []));
     for (let attempt = 0; attempt < SHARD_ATTEMPTS; attempt++) {
       this.#signal.throwIfAborted();
@@ -177,15 +231,15 @@ export class BackupRun {
       const taken = found.filter((each) => each !== undefined);
       if (ranges.length === 0 || taken.length < ranges.length) {
         for (const timelineId of members) this.#leaveOut(timelineId);
-        return false;
+        return;
       }
       if (taken.some(({ index }, at) => index.timeline.diskConsistentLsn > ranges[at]!.lastLsn)) continue;
       // Replace the backup's indexes of this branch's shards with those just captured. A shard that was not captured
       // has left the branch's layout, so it is backed up as an independent timeline.
       for (const timelineId of members) this.#taken.delete(timelineId);
-      for (const each of taken) this.#taken.set(each.index.timeline.timelineId, each);
+      for (const each of taken) this.#capture(each);
       for (const timelineId of members) if (!this.#taken.has(timelineId)) this.#layouts.delete(timelineId);
-      return true;
+      return;
     }
     const message =
       `the shards of timeline ${homeId} are written too fast to be captured at one point: ` +

@@ -5,7 +5,7 @@ import { sequenceOffsetAt } from '../../control/branches/disjoint-sequences.ts';
 import { newTimelineId } from '../../control/core/ids.ts';
 import { Operations } from '../../control/core/operations.ts';
 import { updateProjectVersion } from '../../control/metadata/branch-versions.ts';
-import { ORDINARY } from '../../control/metadata/kinds/branch-kinds.ts';
+import { markRemoved } from '../../control/metadata/metadata-copy.ts';
 import type { BranchRow } from '../../control/metadata/metadata.ts';
 import { db } from '../../control/metadata/query.ts';
 import { retainedShards } from '../../control/metadata/shard-layouts.ts';
@@ -21,7 +21,8 @@ export function replaceMissingTimelines(context: ReconcileContext): void {
   for (const { id, ancestor } of missing) {
     const row = metadata.byId('branches', id)!;
     if (ancestor !== undefined) recreate(context, row, ancestor);
-    else if (deletedIds.has(row.timeline_id)) finishDeletion(context, row);
+    else if (deletedIds.has(row.timeline_id))
+      markRemoved(metadata, (...change) => metadata.update('branches', ...change), row, context.nowMs);
   }
 }
 
@@ -64,18 +65,4 @@ function recreate({ metadata, timelines, nowMs, warn }: ReconcileContext, row: B
   if (row.state === 'init') return;
   const operations = new Operations(metadata, () => nowMs, createLog({ name: 'recovery' }));
   operations.begin('create_branch', { projectId: row.project_id, branchId: row.id });
-}
-
-function finishDeletion({ metadata, nowMs }: ReconcileContext, row: BranchRow): void {
-  // The job of a branch that is still being created either creates the timeline, or fails and removes the branch.
-  if (row.state === 'init') return;
-  const removed = { deleted_at: nowMs, recoverable_until: null };
-  metadata.update('branches', row.id, { ...removed, ...ORDINARY, is_default: 0 });
-  metadata.run(db.updateTable('endpoints').set({ deleted_at: nowMs }).where('branch_id', '=', row.id));
-  metadata.run(db.updateTable('branches').set({ parent_id: null, parent_lsn: null }).where('parent_id', '=', row.id));
-  if (row.is_default === 0) return;
-  const others = db.selectFrom('branches').select('id').where('project_id', '=', row.project_id);
-  const heir = metadata.get(others.where('kind', '=', 'branch').where('deleted_at', 'is', null).orderBy('created_at'));
-  if (heir === undefined) metadata.update('projects', row.project_id, removed);
-  else metadata.update('branches', heir.id, { is_default: 1 });
 }
