@@ -36,6 +36,8 @@ export type ClusterRecovery = Pick<RecoveryRequest, 'recoveryKey' | 'acceptsTake
 export interface InitializedCluster {
   readonly apiKeyFile: string;
   readonly certificateFile: string;
+  /** The file does not exist if a loaded backup has a recovery key already. */
+  readonly recoveryKeyFile: string;
   readonly recovery?: RecoveryReport;
 }
 
@@ -49,6 +51,8 @@ export interface HostOptions {
 export interface FirstHostOptions extends HostOptions, Omit<ClusterInitOptions, 'dataDir'> {
   readonly host: string;
   readonly proxyAddress: ServiceAddress | undefined;
+  /** Gets `InitializedCluster.recoveryKeyFile` when the cluster has been created. No role starts before it resolves. */
+  readonly onCreated: (recoveryKeyFile: string) => Promise<void>;
 }
 
 export interface JoinOptions extends HostOptions {

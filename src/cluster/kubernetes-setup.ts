@@ -4,7 +4,7 @@
  *
  * The keys are written to the Secret before the metadata database, so a crash cannot leave a database whose keys are
  * lost. Each write is conditional on the version that was read, so two control planes that start together end up with
- * the same keys. No keys are created for a metadata database that already holds a cluster.
+ * the same keys. No keys are created for a metadata database that already holds a cluster, or for a used bucket.
  */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
@@ -29,7 +29,7 @@ import { useTrialPasswords } from './kubernetes/trial-passwords.ts';
 import { readNodeFile } from './link/node-file.ts';
 import { assertSameStore } from './roles/control-directory.ts';
 import type { RoleContext } from './roles/role.ts';
-import { createClusterKeys, initCluster } from './setup.ts';
+import { assertNewBucket, createClusterKeys, initCluster } from './setup.ts';
 
 const RETRY_STEP_MS = 250;
 const RETRY_MS_MAX = 10_000;
@@ -84,6 +84,7 @@ async function loadOrInitialize(
   if (source !== undefined) writeKeys(dataDir, source);
   else if (!isInitialized(dataDir)) {
     if (await holdsMetadata(state)) throw keysAreLost(objects.nameOf(KEYS));
+    await assertNewBucket(objectStore);
     await createClusterKeys(dataDir);
   }
   if (secret === undefined || source !== secret) {

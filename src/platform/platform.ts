@@ -35,7 +35,7 @@ import { provideLocale } from '../compute/process/provided-locale.ts';
 import type { ShimLibrary } from '../compute/shim/library.ts';
 import { TimelineCredentials } from '../compute/timeline-credentials.ts';
 import { Settings } from '../control/metadata/settings.ts';
-import { directoryOfStore, openObjectStore } from '../object-store/open-object-store.ts';
+import { absoluteLocation, directoryOfStore, openObjectStore } from '../object-store/open-object-store.ts';
 import { listenForApi } from '../orchestration/host/api-listener.ts';
 import { openBackup } from '../orchestration/admin/backup-directory.ts';
 import { type BackupSetting, chooseBackups } from '../orchestration/admin/backup-setting.ts';
@@ -49,10 +49,10 @@ import { portRefused } from './host/client-ports.ts';
 import { uploadCrashedCommits } from '../orchestration/upload/crashed-commits.ts';
 import { prepareMetadataUpload } from './metadata-upload.ts';
 import { readPlatformMetrics } from './metrics.ts';
-import { chooseObjectStore } from '../orchestration/storage/object-store.ts';
+import { assertUnusedObjectStore, chooseObjectStore } from '../orchestration/storage/object-store.ts';
 import { watchOwnership } from '../orchestration/storage/ownership-watch.ts';
 import { importTemplate, provideTemplate, templateTimelineId } from '../orchestration/storage/template.ts';
-import { explainDiskFull } from '../orchestration/host/platform-directory.ts';
+import { explainDiskFull, isNewPlatform } from '../orchestration/host/platform-directory.ts';
 import { forwardSql } from './host/sql-forwarding.ts';
 import { isInPostgres, openMetadata } from '../orchestration/host/metadata-location.ts';
 import { publishPlatformFile } from './platform-file.ts';
@@ -129,6 +129,8 @@ async function bringUp(
   const backup = openBackup(claimed.directory.path);
   if (backup !== undefined)
     progress(`restoring from the backup taken at ${new Date(backup.finishedAtMs!).toISOString()}`);
+  if (options.objectStore !== undefined && isNewPlatform(claimed.directory.path))
+    await assertUnusedObjectStore(absoluteLocation(options.objectStore), 'recover');
   const host = await prepareHost(claimed, options, version, cleanup);
   const opened = await openPlatformMetadata(options, host, cleanup);
   const storeDirectory = directoryOfStore(opened.objectStoreUrl);

@@ -14,10 +14,9 @@ import { writeFileDurably } from '../base/disk/durable-file.ts';
 import { StrataError } from '../base/errors.ts';
 import { copyPlatformFiles } from '../cluster/backups/backup-load.ts';
 import { readNodeFile } from '../cluster/link/node-file.ts';
-import { type ClusterSeed, initCluster, RECOVERY_SEED_ID } from '../cluster/setup.ts';
+import { assertNoMetadata, type ClusterSeed, initCluster, RECOVERY_SEED_ID } from '../cluster/setup.ts';
 import { openObjectStore } from '../object-store/open-object-store.ts';
 import { latestEpoch } from '../object-store/ownership.ts';
-import { holdsMetadata } from '../orchestration/host/metadata-location.ts';
 import { readSecrets } from '../orchestration/host/platform-directory.ts';
 import { RECOVERY_KEY_FILE_NAME } from '../orchestration/storage/platform-keys.ts';
 import { recoverDirectory } from './recover.ts';
@@ -57,9 +56,7 @@ async function recoverOnce(
   if (readNodeFile(dataDir, 'control') !== undefined) {
     throw new StrataError('conflict', `${resolve(dataDir)} holds the keys of another cluster: ${START_AGAIN}`);
   }
-  if (await holdsMetadata(state)) {
-    throw new StrataError('conflict', 'the metadata database is not empty: set STRATA_STATE to an empty database');
-  }
+  await assertNoMetadata(state);
   makeDirectories(dataDir, 0o700);
   const progress = (text: string) => console.error(`${text} …`);
   const report = await recoverDirectory({ ...recovery, objectStore, dataDirectory: path, progress });

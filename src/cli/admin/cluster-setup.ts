@@ -1,4 +1,5 @@
 /** `strata cluster init | load | recover | join | token`. */
+import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { Argument, Command, InvalidArgumentError, Option } from 'commander';
 import {
@@ -15,6 +16,7 @@ import type { ServiceAddress } from '../../api/process-config.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatFields } from '../../base/format.ts';
 import { readKeyFile } from '../../base/trust/recovery-key-file.ts';
+import { terminalAsk } from '../client/ask.ts';
 import { type CliContext, type CommonOptions, outputOption, show } from '../client/context.ts';
 import { helpText } from '../client/help.ts';
 import { ignoredYesOption, riskOption, withConsent } from '../client/consent.ts';
@@ -23,7 +25,9 @@ import { reportText } from './recovery-text.ts';
 import { controlAddresses, dataDirOption, proxyAddressOption, readToken } from './run.ts';
 import { domainOption, encryptOption, noEncryptOption, refusePassword } from './start.ts';
 
-const SAVE_RECOVERY_KEY = 'a lost cluster needs it: save the output of "strata recovery-key show" on another machine';
+const SAVE_RECOVERY_KEY =
+  'a lost cluster needs it: save the output of "strata recovery-key show" on another machine, ' +
+  'and run "strata recovery-key confirm --key-file FILE"';
 
 interface HostFlags extends CommonOptions {
   readonly host?: string;
@@ -148,8 +152,9 @@ function withSetup(
         ...(recovery && { recovery }),
         encrypts: flags.encrypt,
       };
+      const onCreated = async (file: string) => (recovery || !existsSync(file) ? undefined : askToSave(context, file));
       if (host !== undefined) {
-        const options = { ...cluster, ...hostOptions(command), host, proxyAddress };
+        const options = { ...cluster, ...hostOptions(command), host, proxyAddress, onCreated };
         return tools.initHost(options, (done) => showHost(context, flags, done));
       }
       const hasHostFlags = flags.roles || flags.foreground || command.getOptionValueSource('proxyAddress') === 'cli';
@@ -159,13 +164,16 @@ function withSetup(
       const {
         apiKeyFile,
         certificateFile,
+        recoveryKeyFile,
         recovery: report,
       } = await withConsent(flags.acceptTakeover === true, (acceptsTakeover) =>
         tools.init({ ...cluster, ...(recovery && { recovery: { ...recovery, acceptsTakeover } }), dataDir }),
       );
+      if (terminalAsk() !== undefined) await onCreated(recoveryKeyFile);
       // With --host, the operator sees only the standard error of this step.
       if (report !== undefined && flags.output !== 'json') context.printError(`${reportText(report)}\n`);
-      show(context, flags, { api_key_file: apiKeyFile, certificate_file: certificateFile, recovery: report }, () =>
+      const files = { api_key_file: apiKeyFile, certificate_file: certificateFile, recovery_key_file: recoveryKeyFile };
+      show(context, flags, { ...files, recovery: report }, () =>
         formatFields([
           ['API key', apiKeyFile],
           ['CA certificate', certificateFile],
@@ -174,6 +182,16 @@ function withSetup(
         ]),
       );
     });
+}
+
+/** On a terminal, the set-up continues only when the operator has saved the key. A log must never get the key. */
+async function askToSave({ printError }: CliContext, file: string): Promise<void> {
+  const ask = terminalAsk();
+  const need = 'If the cluster is lost, nothing can be recovered without its recovery key.';
+  if (ask === undefined) return printError(`${need} Copy ${file} to another machine now.`);
+  printError(`${need} Save it outside the cluster now:\n\n${await readKeyFile(file)}\n`);
+  if ((await ask('Type saved to continue: ')).trim() === 'saved') return;
+  throw new CliError(`the cluster was created, but not started: save ${file} on another machine before you start it`);
 }
 
 function withHostOptions(command: Command, dataDirDescription: string): Command {

@@ -22,6 +22,7 @@ import type { ServiceAddress } from '../../api/process-config.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { formatCount, quoteForShell } from '../../base/format.ts';
 import { isAnyAddress } from '../../base/net/addresses.ts';
+import { RECOVERY_KEY_FILE_NAME } from '../../orchestration/storage/platform-keys.ts';
 import { writeKeys } from '../kubernetes/keys-secret.ts';
 import { dialLeader, resolveAll } from '../link/dial-leader.ts';
 import { decodeJoinToken, issueJoinToken, type JoinToken } from '../link/join-token.ts';
@@ -47,8 +48,12 @@ export async function setUpFirstHost(options: FirstHostOptions, report: (report:
   const earlier = readNodeFile(dataDir, 'control');
   assertNoOtherCluster(runner, earlier?.authority.cert);
   const user = await runner.prepare();
-  if (earlier?.objectStore === undefined) await initializeAs(user, dataDir, options);
-  else assertSameStore(earlier.objectStore.url, objectStore);
+  if (earlier?.objectStore === undefined) {
+    await initializeAs(user, dataDir, options);
+    await options.onCreated(join(dataDir, RECOVERY_KEY_FILE_NAME));
+  } else {
+    assertSameStore(earlier.objectStore.url, objectStore);
+  }
   const { issuer } = await openClusterKeys(dataDir);
   const environment = { ...process.env, ...(proxyAddress && { STRATA_PROXY_ADDRESS: formatAddress(proxyAddress) }) };
   const control = { host, port: DEFAULT_PORTS.control };

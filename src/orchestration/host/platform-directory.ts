@@ -112,6 +112,12 @@ export function openPlatformDirectory(
   return { path, logsDir, computesDir, runDir, libraryDirs: reachable ? [path, runDir] : [runDir] };
 }
 
+/** Returns true if the directory has neither the keys nor the metadata of a platform. */
+export function isNewPlatform(dataDir: string): boolean {
+  const names = [SECRETS_FILE_NAME, STATE_FILE_NAME, METADATA_LOCATION_FILE_NAME];
+  return !names.some((name) => existsSync(join(dataDir, name)));
+}
+
 export function assertNoClusterRole(dataDir: string): void {
   if (!existsSync(join(dataDir, NODE_FILE_NAME))) return;
   throw new StrataError(

@@ -140,14 +140,17 @@ export async function claimEmptyObjectStore(url: string, settings: Settings, acc
   try {
     const store = await openObjectStore(url, { retry: START_RETRY, mayCreate: true });
     if ((await readIdentity(store, url)) === id) return;
-    if ((await store.list('', { limit: 1 })).objects.length > 0) {
-      const next = 'choose another bucket or prefix with --object-store';
-      throw new StrataError('conflict', `the object store ${url} is not empty: ${next}`);
-    }
+    await assertEmpty(store, url);
     await writeIdentity(store, id, access);
   } catch (error) {
     throw explained(url, error);
   }
+}
+
+export async function assertEmpty(store: ObjectStore, url: string): Promise<void> {
+  if ((await store.list('', { limit: 1 })).objects.length === 0) return;
+  const next = 'choose another bucket or prefix with --object-store';
+  throw new StrataError('conflict', `the object store ${url} is not empty: ${next}`);
 }
 
 /** Returns true if the store has no identity and no branch. It may have files that are not Strata's. */
@@ -162,6 +165,19 @@ export async function isUnusedObjectStore(url: string): Promise<boolean> {
   } catch (error) {
     throw explained(url, error);
   }
+}
+
+/**
+ * Throws unless a new platform can use the store. Call it before that platform writes anything else, so that a rejected
+ * start does not block the recovery that the error advises. `recover` is the command for that.
+ */
+export async function assertUnusedObjectStore(url: string, recover: string): Promise<void> {
+  if (await isUnusedObjectStore(url)) return;
+  throw new StrataError(
+    'conflict',
+    `the object store ${url} belongs to another platform: if that platform is lost, run "strata ${recover} ` +
+      '--object-store URL --key-file FILE"; otherwise choose another bucket, prefix or directory with --object-store',
+  );
 }
 
 /** Throws unless the store that this cluster host reaches at `url` has the identity `id`. */

@@ -1,6 +1,6 @@
 /** Tests moving a single-machine platform into a cluster and back. The tests depend on their order. */
 import assert from 'node:assert/strict';
-import { cpSync, mkdtempSync, readdirSync, rmSync, statSync, truncateSync } from 'node:fs';
+import { cpSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync, truncateSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, afterEach, before, describe, test } from 'node:test';
@@ -69,8 +69,14 @@ void describe('a cluster can be backed up, and loaded from a backup', slowIf(!ha
     truncateSync(filesOf(join(damaged, 'object-store/layers'))[0]!.path, 10);
     await run(['load', directory], /holds no backup/);
     await run(['load', damaged], /is damaged \(layers\S+ is corrupt/);
-    // Make `load` fail halfway. With a nonexistent S3 bucket, it fails only after it has filled the metadata database.
     await run(['load', backup], /check the name of the bucket/, empty.objectStoreUrl('missing'));
+    const pause = join(directory, 'pause');
+    writeFileSync(pause, 'cluster-metadata');
+    const env = { STRATA_STATE: empty.metadataUrl, STRATA_TEST_PAUSE: pause };
+    const halfway = empty.spawn('control', ['cluster', 'load', backup, '--object-store', empty.objectStoreUrl()], env);
+    await waitUntil(() => readFileSync(pause, 'utf8') === '', 'the metadata database is filled', 120_000);
+    halfway.child.kill('SIGKILL');
+    await halfway.exited;
     await run(['init'], /holds an unfinished load/);
     await run(['load', backup], /next step/);
     await run(['load', backup], /already holds an initialized cluster/);

@@ -16,6 +16,7 @@ test('the old and the recovered platform cannot use the metadata of each other',
   await old.psql('CREATE TABLE t AS SELECT 1 AS n');
   await old.stop();
 
+  await assert.rejects(machines.start(...state('recovered'), '--object-store', machines.store), /"strata recover /);
   await machines.recover();
   await assert.rejects(machines.start(...state('postgres')), /a recovered platform needs an empty one/);
   const recovered = await machines.start(...state('recovered'));
