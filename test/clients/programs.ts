@@ -56,6 +56,21 @@ export const noCondaPgvector =
   !existsSync('/opt/postgres-18/share/extension/vector.control') &&
   'there is no pgvector: micromamba install -p /opt/postgres-18 -c conda-forge pgvector';
 
+/** The majors that a source can have, and a branch cannot. */
+export const OLDER_VERSIONS = [13, 14] as const;
+
+export const olderBinDir = (version: number) => `/opt/postgres-${version}/bin`;
+
+export const noOlderPostgres = (version: number) =>
+  !existsSync(`${olderBinDir(version)}/postgres`) &&
+  `there is no Postgres ${version}: micromamba create -p /opt/postgres-${version} -c conda-forge postgresql=${version}`;
+
+export const PATRONI = '/usr/bin/patroni';
+
+export const noPatroni =
+  ![PATRONI, '/usr/lib/python3/dist-packages/pysyncobj'].every((path) => existsSync(path)) &&
+  'there is no Patroni: apt install patroni python3-pysyncobj';
+
 /** MinIO, an S3 server, from conda-forge. */
 export const MINIO = '/opt/minio/bin/minio';
 

@@ -20,6 +20,7 @@ import {
   unprivilegedUser,
 } from '../../src/compute/process/installation.ts';
 import { PG_VERSIONS, type PgVersion } from '../../src/postgres/version.ts';
+import { olderBinDir } from '../clients/programs.ts';
 import { isSlowRun } from '../extent.ts';
 import { initdb } from './initdb.ts';
 
@@ -57,10 +58,10 @@ export class VanillaPostgres implements AsyncDisposable {
     // Accept an older major version than Strata can run, because such a server can still be the source of a followed
     // branch.
     const found: PostgresInstallation =
-      pgBinDir !== undefined && version < Math.min(...PG_VERSIONS)
+      version < Math.min(...PG_VERSIONS)
         ? {
-            build: pgBinDir,
-            binDir: pgBinDir,
+            build: pgBinDir ?? olderBinDir(version),
+            binDir: pgBinDir ?? olderBinDir(version),
             pgVersion: version as PgVersion,
             fullVersion: String(version),
             tlsClients: 'none',

@@ -31,7 +31,8 @@ function* findingsOf({ method, readable, unreadable }: Facts): Generator<FollowF
   }
   if (method === 'unwatched') {
     const fix =
-      'for up to 64 MB, grant the role pg_read_all_data; otherwise use the physical method. A cutover is exact';
+      'for up to 64 MB, let the role read pg_largeobject, as pg_read_all_data does from Postgres 14 on; ' +
+      'otherwise use the physical method. A cutover is exact';
     yield { kind: 'warning', message: `${UNWATCHED}; each is read under one snapshot, however large it is`, fix };
   }
 }

@@ -12,7 +12,7 @@ import { readFacts, type SourceFacts } from '../check/source-facts.ts';
 let pair: EnginePair;
 
 before(async () => {
-  pair = await EnginePair.create({ version: Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17) });
+  pair = await EnginePair.create();
 });
 after(() => pair?.[Symbol.asyncDispose]());
 

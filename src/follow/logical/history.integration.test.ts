@@ -9,7 +9,7 @@ import { GATE, stopAtGate } from '../../../test/harness/follow/gate.ts';
 let pair: EnginePair;
 
 before(async () => {
-  pair = await EnginePair.create({ version: Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17) });
+  pair = await EnginePair.create();
 });
 after(() => pair?.[Symbol.asyncDispose]());
 

@@ -15,7 +15,7 @@ const STATEMENTS_PER_ROUND = 50 * PAIRS;
 let pair: EnginePair;
 
 before(async () => {
-  pair = await EnginePair.create({ version: Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17) });
+  pair = await EnginePair.create();
 });
 after(() => pair?.[Symbol.asyncDispose]());
 

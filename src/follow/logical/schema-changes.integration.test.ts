@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict';
 import { execFileSync } from 'node:child_process';
 import { test } from 'node:test';
+import { noOlderPostgres, OLDER_VERSIONS } from '../../../test/clients/programs.ts';
 import { scaled } from '../../../test/extent.ts';
 import { EnginePair } from '../../../test/harness/follow/engine-pair.ts';
 import type { SourceOptions } from '../../../test/harness/follow/followed-source.ts';
@@ -13,7 +14,9 @@ import { PG_VERSIONS } from '../../postgres/version.ts';
 import { COMMON_SETUP, SCHEMA_CASES } from './schema-cases.test-data.ts';
 
 const sources: SourceOptions[] = [
-  ...PG_VERSIONS.filter((version) => testsVersion(version, 18)).map((version) => ({ version })),
+  ...[...OLDER_VERSIONS.filter((version) => !noOlderPostgres(version)), ...PG_VERSIONS]
+    .filter((version) => testsVersion(version, 18))
+    .map((version) => ({ version })),
   ...(process.env['STRATA_TEST_PG_BIN_DIRS']?.split(':') ?? []).map((pgBinDir) => {
     const banner = execFileSync(`${pgBinDir}/postgres`, ['--version'], { encoding: 'utf8' });
     return { pgBinDir, version: Number(/\d+/.exec(banner)![0]) };

@@ -12,7 +12,7 @@ let pair: EnginePair;
 before(async () => {
   // A transaction that sets `synchronous_commit = on` stays invisible after its commit, until its wait is cancelled.
   const settings = { synchronous_standby_names: 'absent', synchronous_commit: 'local' };
-  pair = await EnginePair.create({ version: Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17), settings });
+  pair = await EnginePair.create({ settings });
 });
 after(() => pair?.[Symbol.asyncDispose]());
 

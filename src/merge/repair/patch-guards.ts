@@ -184,6 +184,8 @@ const foreignKeys = (condition: string): string => `SELECT conname, child || ', 
       AND (${isWritten('conrelid')} OR ${isWritten('confrelid')})`;
 
 const PREDICATE = `COALESCE(pg_get_expr(indpred, indrelid), 'true')`;
+/** A repair script also runs on Postgres 13 and 14, which lack this column. */
+const NULLS_ARE_EQUAL = `to_json(pg_index) ->> 'indnullsnotdistinct' IS NOT DISTINCT FROM 'true'`;
 const INDEX_OPERATOR = operatorNamed(`COALESCE(conexclop[place], ${equalityOf('indclass[place - 1]')})`);
 
 const DEFERRABLE = `SELECT conname, own,
@@ -193,7 +195,7 @@ const DEFERRABLE = `SELECT conname, own,
       SELECT ${ownRowsOf('conrelid')} AS own,
         string_agg(format('%s AS v%s', pg_get_indexdef(indexrelid, place, true), place), ', ') AS cells,
         string_agg(format('(a.v%s %s b.v%1$s OR %3$L AND a.v%1$s IS NULL AND b.v%1$s IS NULL)', place,
-          ${INDEX_OPERATOR}, indnullsnotdistinct), ' AND ') AS excludes
+          ${INDEX_OPERATOR}, ${NULLS_ARE_EQUAL}), ' AND ') AS excludes
       FROM generate_series(1, indnkeyatts) AS place) AS parts
     WHERE contype IN ('p', 'u', 'x') AND condeferrable AND conparentid = 0 AND ${isWritten('conrelid')}`;
 

@@ -1,6 +1,8 @@
 /** Tests repair scripts on a stock Postgres. The databases `theirs` and `base` are the states around a mistake. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
+import { noOlderPostgres, OLDER_VERSIONS } from '../../../test/clients/programs.ts';
+import { isSlowRun, scaled, slow } from '../../../test/extent.ts';
 import { contentsOf, differenceOf } from '../../../test/harness/schema-contents.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { mergeDatabases } from '../merge-databases.ts';
@@ -36,29 +38,46 @@ const MISTAKES: Readonly<Record<string, readonly [mistake: string, change?: stri
   'a dropped table': ['DROP TABLE orders CASCADE', 'DELETE FROM items WHERE id = 2'],
 };
 
+/** Schema changes that later majors print in syntax which Postgres 13 lacks, and the objects that they need. */
+const DEFINITIONS = `CREATE TYPE span AS RANGE (subtype = float8);
+  CREATE TABLE rich (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, n int NOT NULL UNIQUE DEFERRABLE, body text,
+    twice int GENERATED ALWAYS AS (2 * n) STORED, year float8 DEFAULT extract(year FROM now()));
+  ALTER TABLE rich ALTER body SET STORAGE EXTERNAL, ALTER n SET STATISTICS 5; INSERT INTO rich (n, year) VALUES (1, 1);
+  GRANT ALL ON rich TO PUBLIC; REVOKE TRUNCATE ON rich FROM PUBLIC; CREATE STATISTICS both_columns ON id, n FROM rich;
+  CREATE TABLE parts (n int NOT NULL) PARTITION BY LIST (n); CREATE TABLE part PARTITION OF parts DEFAULT;
+  CREATE PROCEDURE tidy(n int) LANGUAGE sql AS ''`;
+const SCHEMA_MISTAKES = [
+  ...['DROP TYPE span', 'DROP TABLE rich', 'DROP TABLE parts', 'DROP PROCEDURE tidy', 'DROP TRIGGER noted ON orders'],
+  ...['ALTER TABLE rich ALTER n DROP NOT NULL', 'ALTER TABLE rich DROP n CASCADE', 'ALTER TABLE rich DROP twice'],
+  ...['ALTER TABLE rich ALTER body SET STORAGE MAIN', 'ALTER TABLE rich ALTER body SET STATISTICS 7'],
+  ...['ALTER TABLE rich ALTER year SET STORAGE PLAIN, ALTER year DROP DEFAULT', 'REVOKE ALL ON rich FROM PUBLIC'],
+  ...['ALTER TABLE parts ALTER n DROP NOT NULL', 'ALTER TABLE parts DETACH PARTITION part', 'DROP VIEW totals'],
+  ...['ALTER TABLE orders DISABLE TRIGGER noted', 'ALTER TABLE rich ALTER year SET NOT NULL'],
+];
+
 let postgres: VanillaPostgres;
 before(async () => {
-  postgres = new VanillaPostgres(17);
+  postgres = new VanillaPostgres(Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17));
   await postgres.initdb();
   await postgres.start({ fsync: 'off', jit: 'off', timezone: 'Asia/Tokyo' });
-  await copy('theirs', 'template0', SCHEMA);
+  await copy('theirs', 'template0', `${SCHEMA}; ${DEFINITIONS}`);
   await copy('twin', 'theirs', LATER);
 });
 after(() => postgres[Symbol.asyncDispose]());
 
-async function run(database: string, sql: string): Promise<void> {
-  const client = await postgres.connect(database);
+async function run(database: string, sql: string, server = postgres): Promise<void> {
+  const client = await server.connect(database);
   await client.query(sql).finally(() => client.end());
 }
 
-async function copy(name: string, template: string, sql: string): Promise<void> {
-  await run('template1', `DROP DATABASE IF EXISTS ${name}`);
-  await run('template1', `CREATE DATABASE ${name} TEMPLATE ${template}`);
-  await run(name, `SET search_path = s1; ${sql}`);
+async function copy(name: string, template: string, sql: string, server = postgres): Promise<void> {
+  await run('template1', `DROP DATABASE IF EXISTS ${name}`, server);
+  await run('template1', `CREATE DATABASE ${name} TEMPLATE ${template}`, server);
+  await run(name, `SET search_path = s1; ${sql}`, server);
 }
 
-async function read(database: string): Promise<string[] | undefined> {
-  const client = await postgres.connect(database);
+async function read(database: string, server = postgres): Promise<string[] | undefined> {
+  const client = await server.connect(database);
   return (await contentsOf(client).finally(() => client.end())).get('s1');
 }
 
@@ -90,6 +109,27 @@ for (const [name, [mistake, change]] of Object.entries(MISTAKES)) {
     await run('ours', script);
     assert.equal(differenceOf(await read('ours'), await read('twin')), undefined);
     await assertRejected('ours');
+  });
+}
+
+for (const version of OLDER_VERSIONS) {
+  const options = (version === 13 ? scaled : slow)(noOlderPostgres(version));
+  test(`a repair script runs on Postgres ${version}, although a later major has written it`, options, async () => {
+    await using older = new VanillaPostgres(version);
+    await older.initdb();
+    await older.start({ fsync: 'off', jit: 'off', timezone: 'Asia/Tokyo' });
+    await copy('theirs', 'template0', `${SCHEMA}; ${DEFINITIONS}`, older);
+    await copy('twin', 'theirs', LATER, older);
+    const all = [...Object.values(MISTAKES).map(([mistake]) => mistake), ...SCHEMA_MISTAKES];
+    const failures: string[] = [];
+    for (const mistake of isSlowRun ? all : ['DELETE FROM items WHERE id = 2; UPDATE rich SET n = 2']) {
+      await copy('ours', 'twin', mistake, older);
+      const failure = await scriptFor(mistake)
+        .then((script) => run('ours', script, older))
+        .then(async () => differenceOf(await read('ours', older), await read('twin', older)), String);
+      if (failure !== undefined) failures.push(`${mistake}: ${failure}`);
+    }
+    assert.deepEqual(failures, []);
   });
 }
 

@@ -51,7 +51,7 @@ const AS_REPLICA = block(`BEGIN
   SET LOCAL session_replication_role = replica;
 EXCEPTION WHEN insufficient_privilege THEN
   RAISE insufficient_privilege USING MESSAGE = 'this role cannot disable triggers, so nothing was changed',
-    HINT = 'Use an administrator role, or run GRANT SET ON PARAMETER session_replication_role.';
+    HINT = 'Use an administrator role, or from Postgres 15 on, run GRANT SET ON PARAMETER session_replication_role.';
 END`);
 
 export class RepairScript {

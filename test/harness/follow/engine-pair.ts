@@ -37,8 +37,9 @@ export class EnginePair implements AsyncDisposable {
     this.target = target;
   }
 
-  static async create(options: SourceOptions = {}): Promise<EnginePair> {
-    const target = new VanillaPostgres(Math.max(15, options.version ?? 17));
+  static async create(given: SourceOptions = {}): Promise<EnginePair> {
+    const options = { version: Number(process.env['STRATA_TEST_PG_VERSION'] ?? 17), ...given };
+    const target = new VanillaPostgres(Math.max(15, options.version));
     await target.initdb([], ADMIN_ROLE);
     const pair = new EnginePair(
       (await Promise.all([FollowedSource.create(options), target.start(TARGET_SETTINGS)]))[0],

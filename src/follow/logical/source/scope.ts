@@ -29,7 +29,7 @@ const CALLS_RUNNER = `SELECT ':funcid (' || string_agg(oid::text, '|') || ') ' F
 const RUNS_TEXT = `CASE (SELECT lanname FROM pg_language WHERE oid = prolang)
   WHEN 'internal' THEN false
   WHEN 'c' THEN prosrc ~ '^(crosstab|connectby|dblink|xpath_table)'
-  WHEN 'sql' THEN prosrc ~* '${RUNNERS.join('|')}' OR prosqlbody::text ~ (${CALLS_RUNNER})
+  WHEN 'sql' THEN prosrc ~* '${RUNNERS.join('|')}' OR to_json(pg_proc) ->> 'prosqlbody' ~ (${CALLS_RUNNER})
   WHEN 'plpgsql' THEN prosrc ~* '[[:<:]]execute[[:>:]]|${RUNNERS.join('|')}'
   ELSE true END`;
 
