@@ -2,7 +2,7 @@
 import { mkdirSync, writeFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import type { Command, Option } from 'commander';
-import { FORMER_NAMES, fullName, REPLACED_COMMANDS, SHORT_NAMES } from '../src/cli/aliases.ts';
+import { fullName, SHORT_NAMES } from '../src/cli/aliases.ts';
 import { projectCommand } from '../src/cli/client/context.ts';
 import { commandTree } from '../src/cli/program.ts';
 
@@ -85,20 +85,7 @@ export function inertProgram(): Promise<Command> {
 
 function aliasSection(): string[] {
   const shortNames = Object.entries(SHORT_NAMES).map(([name, short]) => `\`${short}\` for \`${name}\``);
-  const replaced = Object.entries(REPLACED_COMMANDS).map(([former, current]) => ({
-    command: 'strata',
-    former,
-    current,
-  }));
-  const rows = [...replaced, ...FORMER_NAMES].map(
-    ({ command, former, current }) => `| \`${command}\` | \`${former}\` | \`${current}\` |`,
-  );
-  return [
-    '## Aliases',
-    wrap(`These short command names are accepted: ${shortNames.join(', ')}.`),
-    'These names from earlier releases still work, but `--help` does not show them:',
-    ['| Command | Former name | Current name |', '|---|---|---|', ...rows].join('\n'),
-  ];
+  return ['## Aliases', wrap(`These short command names are accepted: ${shortNames.join(', ')}.`)];
 }
 
 function commandSection(command: Command, headingMark: string): string[] {

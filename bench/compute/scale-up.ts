@@ -75,7 +75,7 @@ async function oneMore(platform: TestPlatform, count: number): Promise<Row[]> {
     await platform.cli(['endpoints', 'suspend', id]);
     times.push(await elapsedMs(() => platform.psql('SELECT bbalance FROM pgbench_branches', uri)));
   }
-  await platform.cli(['endpoints', 'set', id, '--replicas', '1-2']);
+  await platform.cli(['endpoints', 'update', id, '--replicas', '1-2']);
   const computeOfNext = (): Promise<string> => platform.psql('SELECT pg_postmaster_start_time()', uri);
   const first = await computeOfNext();
   let clients: Client[] = [];

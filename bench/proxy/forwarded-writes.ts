@@ -15,7 +15,7 @@ export async function forwardedWrites({ quick }: { readonly quick: boolean }): P
   try {
     const endpoint = ['endpoints', 'create', 'main', '--read-only'];
     const { id } = await platform.cliJson<{ readonly id: string }>(endpoint);
-    await platform.cli(['endpoints', 'set', id, 'strata.forward_writes=on']);
+    await platform.cli(['endpoints', 'update', id, 'strata.forward_writes=on']);
     await platform.psql('CREATE TABLE written (n int)');
     const atWriter = await measure(await pooled(platform, 'main'), count, 0);
     const reader = await pooled(platform, id);

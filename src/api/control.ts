@@ -504,7 +504,7 @@ export interface ActivitySample {
    * do not count.
    */
   readonly clientCount: number;
-  /** Whether a client's query is running. An agent of release 0.6.0 or earlier does not report this. */
+  /** Whether a client's query is running. */
   readonly isRunningQuery?: boolean;
   /** The names of the enabled subscriptions, sorted, whether or not their publishers are reachable. */
   readonly subscriptionNames: readonly string[];
@@ -516,7 +516,7 @@ export interface ActivitySample {
    * detected, in milliseconds since 1970. Absent if there was none.
    */
   readonly lastVisitMs?: number;
-  /** Present on request, and only from release 0.16.0 on. */
+  /** Present on request. */
   readonly jobs?: DueJobs;
 }
 

@@ -521,7 +521,6 @@ export class PageserverClient {
     signal: AbortSignal,
   ): Promise<StartBasebackup> {
     const options = { timeoutMs: timeoutMs + WAIT_MARGIN_MS, hasOwnLimit: true, signal };
-    // A pageserver of a release up to 0.14 ignores `takesDeflated`.
     const params = { timelineId, lsn, timeoutMs, isWhole: false, takesDeflated: true };
     const { result, attachment } = await this.#rpc.call('basebackup', params, options);
     return decodeStartBasebackup(result as BasebackupHeader, attachment ?? Buffer.alloc(0));

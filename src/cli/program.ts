@@ -5,7 +5,7 @@
  * invalid usage. `psql`, `exec`, `dev` and `branches rehearse` return their program's exit code.
  */
 import { Command, CommanderError, Help } from 'commander';
-import { addAliases, fullName, REPLACED_COMMANDS, SHORT_NAMES, withoutFormerName } from './aliases.ts';
+import { addAliases, fullName, SHORT_NAMES } from './aliases.ts';
 import { addBranchOption, moveBranch } from './client/branch-option.ts';
 import type { CliContext } from './client/context.ts';
 import { serverCommand } from './client/server-command.ts';
@@ -124,7 +124,6 @@ const COMMAND_GROUPS: Readonly<Record<string, Loaders>> = {
       (await import('./projects/connect.ts')).connectionStringCommand(context),
     psql: async ({ context, passedOn, exit }) =>
       (await import('./projects/connect.ts')).psqlCommand(context, passedOn, exit),
-    'reset-password': async ({ context }) => (await import('./projects/connect.ts')).resetPasswordCommand(context),
     dev: async ({ context, passedOn, exit, options }) =>
       (await import('./dev/dev.ts')).devCommand(context, passedOn, exit, options.startDetached),
     exec: async ({ context, passedOn, exit }) =>
@@ -137,7 +136,6 @@ const COMMAND_GROUPS: Readonly<Record<string, Loaders>> = {
   'Import, export and backup': {
     import: async ({ context }) => (await import('./data/import.ts')).importCommand(context),
     follow: async ({ context, exit }) => (await import('./follow/follow.ts')).followCommand(context, exit),
-    unfollow: async ({ context }) => (await import('./follow/follow.ts')).stopCommand(context).name('unfollow'),
     dump: async ({ context, passedOn }) => (await import('./data/dump.ts')).dumpCommand(context, passedOn),
     export: async ({ context, options: { export: tool } }) =>
       tool && (await import('./data/export.ts')).exportCommand(context, tool),
@@ -229,7 +227,7 @@ async function buildProgram(entries: typeof COMMANDS, given: CommandDependencies
       ((await load(given)) ?? serverCommand(name)).helpGroup(`${heading}:`),
     ),
   );
-  for (const command of commands) program.addCommand(command, { hidden: command.name() in REPLACED_COMMANDS });
+  for (const command of commands) program.addCommand(command);
   if (entries.length === COMMANDS.length) {
     const { completeCommand } = await import('./completion.ts');
     program.addCommand(completeCommand(context, passedOn), { hidden: true });
@@ -244,8 +242,6 @@ function prepare(command: Command, context: CliContext): void {
     .configureHelp({
       // Hide `(default: false)` and `(default: [])` in help.
       optionDescription: (option) => new Help().optionDescription(option).replace(/ ?\(default: (false|\[\])\)$/, ''),
-      subcommandTerm: (child) => withoutFormerName(new Help().subcommandTerm(child), child),
-      commandUsage: (each) => withoutFormerName(new Help().commandUsage(each), each),
     })
     .configureOutput({
       writeOut: (text) => context.print(text.replace(/\n$/, '')),

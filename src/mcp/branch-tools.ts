@@ -50,9 +50,7 @@ export const branchTools: Tools = {
       const branches = await allBranches(caller.api, project.id, { sort_order: 'desc' });
       const route = 'GET /projects/:project/branches/:branch/databases';
       const { databases } = await caller.api.request(route, branchParams(branch));
-      // A platform before 0.12.0 has no such route.
-      const listing = caller.api.request('GET /quotas', { query: { project_id: project.id } });
-      const { quotas } = await listing.catch(() => ({ quotas: [] }));
+      const { quotas } = await caller.api.request('GET /quotas', { query: { project_id: project.id } });
       const { masked_branches: masked } = branches.some((each) => each.init_source === 'masked')
         ? await caller.api.request('GET /projects/:project/masked_branches', { project: project.id })
         : { masked_branches: [] };

@@ -17,7 +17,7 @@ export interface CommandResult {
  */
 const IN_PROCESS = new Set([
   ...['branches', 'connection-string', 'databases', 'doctor', 'endpoints', 'extensions', 'masks', 'operations'],
-  ...['projects', 'reset-password', 'roles', 'safekeepers', 'shards', 'snapshots', 'status', 'storage'],
+  ...['projects', 'roles', 'safekeepers', 'shards', 'snapshots', 'status', 'storage'],
   ...['history', 'merge-requests', 'revert'],
 ]);
 

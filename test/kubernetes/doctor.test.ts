@@ -58,10 +58,10 @@ test('doctor names the quota that keeps the pods of a Deployment and a StatefulS
 test('doctor explains a resize that the node rejects, and the compute keeps running', async () => {
   const database = await release.createProject('large');
   const startTime = await sql(database.uri, 'SELECT pg_postmaster_start_time()::text');
-  await release.cli('endpoints', 'set', '--project', database.projectId, '--cu', '64');
+  await release.cli('endpoints', 'update', '--project', database.projectId, '--cu', '64');
   await assertDoctorReports(`endpoint ${database.endpointId}`, /resize/);
   assert.equal(await sql(database.uri, 'SELECT pg_postmaster_start_time()::text'), startTime);
-  await release.cli('endpoints', 'set', '--project', database.projectId, '--cu', '0.25');
+  await release.cli('endpoints', 'update', '--project', database.projectId, '--cu', '0.25');
   await assertDoctorIsSatisfied();
   await release.suspend(database);
 });

@@ -133,8 +133,8 @@ test('the autoscaler resizes a busy pod in place', async () => {
       const pod = await release.podOf(database);
       return resourcesOf(pod).limits!.cpu === cpu && pod;
     });
-  await release.cli('endpoints', 'set', '--project', database.projectId, '--cu', '0.25');
-  await release.cli('endpoints', 'set', '--project', database.projectId, '--cu', '0.25-0.5');
+  await release.cli('endpoints', 'update', '--project', database.projectId, '--cu', '0.25');
+  await release.cli('endpoints', 'update', '--project', database.projectId, '--cu', '0.25-0.5');
   const client = await connect(database.uri);
   const small = await podWithCpu('250m');
   assert.deepEqual(resourcesOf(small).requests, { cpu: '250m', memory: '1Gi' });

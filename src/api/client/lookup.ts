@@ -1,7 +1,4 @@
-/**
- * Lists projects and branches, and finds one without reading the others. A platform before 0.9.0 ignores the parameters
- * `lookup` and `default` and sends the whole list, so each result is also filtered here.
- */
+/** Lists projects and branches, and finds one without reading the others. */
 import type { Branch } from '../v2/branches.ts';
 import type { Project } from '../v2/projects.ts';
 import type { ApiClient, Query } from './api-client.ts';

@@ -12,8 +12,7 @@ test('releases are compared as numbers, without their patch numbers', () => {
   assert.equal(older('0.99.0', '1.0.0-rc.1'), 'client');
 });
 
-test('a platform without a version is older, and another program is no platform', () => {
-  assert.match(compare('0.17.0', { 'x-request-id': 'a' })!.advice, /\(0\.16 or earlier\).*restart the platform$/);
+test('a response without a valid version comes from no platform', () => {
   assert.equal(compare('0.17.0', {}), undefined);
   assert.equal(compare('0.17.0', { 'strata-version': '\u001b[2J' }), undefined);
 });

@@ -1,14 +1,11 @@
 /**
- * Compares the releases of a client and a platform. The API only grows, so an older client keeps working. A newer
- * client works too, except for what the platform does not have yet. Releases that differ in the patch number have the
- * same API.
+ * Compares the releases of a client and a platform. Releases that differ in the patch number have the same API. No
+ * other code adapts to another release.
  */
 import { CLIENT_PATH } from '../access/client-setup.ts';
 
-/** The response header that names the platform's release. Platforms before 0.17.0 do not send it. */
+/** The response header that names the platform's release. */
 export const VERSION_HEADER = 'strata-version';
-/** The release of a platform that sends no version. */
-export const EARLY_RELEASE = '0.16 or earlier';
 
 export interface ReleaseMismatch {
   readonly older: 'client' | 'platform';
@@ -19,8 +16,7 @@ export interface ReleaseMismatch {
 /** Returns the release that a response names, or undefined if the response does not come from a platform. */
 export function platformRelease(headers: Readonly<Record<string, unknown>>): string | undefined {
   const version = headers[VERSION_HEADER];
-  if (typeof version === 'string') return /^\d+\.\d+\.\d+/.exec(version)?.[0];
-  return headers['x-request-id'] === undefined ? undefined : EARLY_RELEASE;
+  return typeof version === 'string' ? /^\d+\.\d+\.\d+/.exec(version)?.[0] : undefined;
 }
 
 export function compareReleases(
@@ -31,7 +27,6 @@ export function compareReleases(
   if (platform === undefined) return undefined;
   const install = `${origin}${CLIENT_PATH} ("strata whoami" prints the command)`;
   const upgrade = `the platform (${platform}) is older than this client (${client}): upgrade and restart the platform`;
-  if (platform === EARLY_RELEASE) return { older: 'platform', advice: upgrade };
   const difference = rankOf(client) - rankOf(platform);
   if (difference === 0) return undefined;
   if (difference > 0) return { older: 'platform', advice: `${upgrade}, or install its client from ${install}` };

@@ -5,7 +5,7 @@ import { usageFields } from './consumption.ts';
 import { database } from './databases.ts';
 import { connectionDetails, endpoint, endpointRequestFields } from './endpoints.ts';
 import { leftover } from './follow/follows.ts';
-import { typed, described, enumOf, formerNameOf, list, map, nullable, object, record } from './json-schema.ts';
+import { typed, described, enumOf, list, map, nullable, object, record } from './json-schema.ts';
 import { operations } from './operations.ts';
 import {
   annotations,
@@ -183,7 +183,6 @@ const createRequest = object({
    * merge. Not in Neon's API.
    */
   disjoint_sequences: flag,
-  ids_apart: formerNameOf('disjoint_sequences', flag),
   /**
    * The new branch's Postgres major version. If it is later than the parent's, the new branch is upgraded to it. Not in
    * Neon's API.

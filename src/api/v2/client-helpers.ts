@@ -15,7 +15,7 @@ export function branchParams(branch: Branch): BranchParams {
   return { project: branch.project_id, branch: branch.id };
 }
 
-/** Returns false if the branch refuses the operation. A platform before 0.9.0 does not say, and decides when asked. */
+/** Returns false if the branch refuses the operation. */
 export function allows(branch: Branch, operation: BranchOperation): boolean {
   return branch.refused_operations?.[operation] === undefined;
 }

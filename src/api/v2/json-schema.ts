@@ -105,14 +105,6 @@ export function described<Schema extends TSchema>(schema: Schema, description: s
 }
 
 /**
- * Marks a field's schema as the deprecated former name of the field `currentName`. Requests may still use the former
- * name.
- */
-export function formerNameOf<Schema extends TSchema>(currentName: string, schema: Schema): Schema {
-  return { ...schema, deprecated: true, description: `The former name of ${currentName}` };
-}
-
-/**
  * Gives a JSON schema an explicit TypeScript type, for cases where the derived type is not precise enough. This does
  * not affect validation.
  */

@@ -11,19 +11,7 @@ import {
 } from '../row-comparison.ts';
 import { open, restrictionWarnings } from './branches.ts';
 import { changedRow, namedCells, rowCountFields } from './diffs.ts';
-import {
-  described,
-  enumOf,
-  exactObject,
-  formerNameOf,
-  list,
-  map,
-  nullable,
-  object,
-  orNull,
-  record,
-  typed,
-} from './json-schema.ts';
+import { described, enumOf, exactObject, list, map, nullable, object, orNull, record, typed } from './json-schema.ts';
 import { operation } from './operations.ts';
 import { requestScript, scriptInput, scriptRehearsal } from './rehearsal/scripts.ts';
 import { digits, displayName, id, limitUpTo1000, shortText } from './request-values.ts';
@@ -199,10 +187,8 @@ const mergeOptions = exactObject(
      * preview.
      */
     resolve: resolutions,
-    settle: formerNameOf('resolve', resolutions),
     /** Cherry-pick: merge only these rows, and no schema changes. */
     cherry_pick: cherryPick,
-    pick: formerNameOf('cherry_pick', cherryPick),
     /**
      * If true, reverts the last merge of the source branch into this branch, and preserves the writes made since that
      * merge.

@@ -9,10 +9,7 @@ const TIMEOUT_MS = 3_000;
 const SHOWN_STOPS = 10;
 const SHOWN_AGENTS = 5;
 
-/**
- * Fetches the computes' memory and disk usage from the API. Returns undefined if the platform does not respond, or runs
- * an earlier release that lacks this route.
- */
+/** Fetches the computes' memory and disk usage from the API. Returns undefined if the platform does not respond. */
 export async function readComputeResources(api: PlatformClient): Promise<ComputeResources | undefined> {
   try {
     return await api.request('GET /compute_resources', { timeoutMs: TIMEOUT_MS });
@@ -40,7 +37,7 @@ export function stoppedFields({ stopped_branches: stopped = [] }: ComputeResourc
   return lines.map((line, index) => [index === 0 ? 'disk' : '', line]);
 }
 
-/** Returns no line if the platform reports no level, as earlier releases do. */
+/** Returns no line if the platform reports no level. */
 export function confinementFields(confinement: ComputeResources['confinement']): [string, string][] {
   if (confinement === undefined) return [];
   const { level, reason, agents = [] } = confinement;

@@ -211,10 +211,7 @@ async function showRemoteStatus(context: CliContext, options: CommonOptions, api
   );
 }
 
-/**
- * Returns the platform's Strata version. Returns null while the platform is starting, and for releases before 0.4.0,
- * which lack the `GET /version` route.
- */
+/** Returns the platform's Strata version, or null while the platform is starting. */
 async function readVersion(api: PlatformClient): Promise<string | null> {
   try {
     return (await api.request('GET /version')).version;

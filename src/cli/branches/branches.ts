@@ -110,9 +110,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
           upgrade_method: options.upgradeMethod,
           expires_at: expiresAt(options, context),
           ...(options.schemaOnly ? { init_source: 'schema-only' } : {}),
-          // Also send the option under its former name, `ids_apart`. A platform before 0.4.0 silently ignores
-          // `disjoint_sequences`.
-          ...(options.disjointSequences ? { disjoint_sequences: true, ids_apart: true } : {}),
+          disjoint_sequences: options.disjointSequences,
         },
         endpoints: options.endpoint ? [{ type: 'read_write' }] : [],
       };

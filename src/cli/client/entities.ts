@@ -43,8 +43,7 @@ export async function listEndpoints(
     project: project.id,
     query: { lookup },
   });
-  // A platform before 0.9.0 ignores `lookup`.
-  return endpoints.filter((each) => lookup === undefined || each.id === lookup || each.branch_id === lookup);
+  return endpoints;
 }
 
 /** Joins one list per project. Only a few requests run at a time, because there can be thousands of projects. */

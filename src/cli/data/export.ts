@@ -79,7 +79,6 @@ export function exportCommand(context: CliContext, tool: ExportTool): Command {
         query: { ...query, ...(shard !== undefined && { shard }) },
       });
       const trait = branch.refused_operations?.export ?? 'was_sharded';
-      // A platform before 0.10 ignores `shard`, and returns the point of the home shard.
       if (point.is_sharded === true && shard !== HOME_SHARD) {
         const { message } = refusal('export', trait, `branch ${branch.name}`);
         throw new CliError(`${message}; if that cannot run, export each shard with --shard`);

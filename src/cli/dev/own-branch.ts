@@ -7,7 +7,6 @@ import { existsSync, mkdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import type { Principal } from '../../api/access/policy.ts';
 import { lookUpBranch } from '../../api/client/lookup.ts';
-import { EARLY_RELEASE } from '../../api/client/releases.ts';
 import { DEV_BRANCH_ANNOTATION } from '../../api/settings/dev-branches.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
@@ -129,10 +128,6 @@ async function assertOwnPassword(api: PlatformClient, branch: Branch): Promise<v
 async function create(context: CliContext, scope: ProjectScope, request: BranchRequest) {
   const { api, project } = scope;
   const { principal } = request.person;
-  // An earlier platform would give the branch its parent's password, and delete it while it is in use.
-  if (api.release === EARLY_RELEASE) {
-    throw new CliError(`"strata dev" needs a platform of 0.17.0 or later: upgrade and restart ${api.origin}`);
-  }
   const named = await findBranch(api, project, request.base);
   const isChosen = request.base !== undefined || principal.sandbox_branch_id !== undefined;
   const base = isChosen ? named : await developmentBase(scope, named);

@@ -48,7 +48,7 @@ export function followCommand(context: CliContext, exit: (code: number) => void)
     .addHelpText('after', helpText({ notes, examples: START_EXAMPLES }));
 }
 
-export function stopCommand(context: CliContext): Command {
+function stopCommand(context: CliContext): Command {
   const notes = `
 Drops the slot in the source. The branch keeps what it has received, and becomes
 writable. Nothing is verified: to move a database, use "strata follow cutover".

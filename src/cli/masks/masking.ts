@@ -61,7 +61,7 @@ export async function listMasked(api: PlatformClient, project: Project): Promise
   return (await api.request('GET /projects/:project/masked_branches', { project: project.id })).masked_branches;
 }
 
-/** Lists the masked branches of all projects, for `strata status`. A platform before 0.5.0 has none. */
+/** Lists the masked branches of all projects, for `strata status`. A project can be deleted meanwhile. */
 export async function readMasked(api: PlatformClient, projects: readonly Project[]): Promise<Masking[]> {
   const lists = await Promise.all(projects.map((project) => listMasked(api, project).catch(unlessNotFound)));
   return lists.flatMap((list) => list ?? []);

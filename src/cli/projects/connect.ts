@@ -1,4 +1,4 @@
-/** `strata connection-string`, `strata psql` and `strata reset-password`. */
+/** `strata connection-string` and `strata psql`. */
 import type { Command } from 'commander';
 import type { Client } from 'pg';
 import type { Driver } from '../../api/client/driver-forms.ts';
@@ -124,23 +124,6 @@ export function psqlCommand(
       if (options.at === undefined) await open(wanted);
       else await withBranchAt(context, scope, wanted, options.at, (_branchId, readOnlyId) => open(readOnlyId));
     });
-}
-
-/** The predecessor of `roles reset-password`. Its argument is a branch, and it prints only the connection string. */
-export function resetPasswordCommand(context: CliContext): Command {
-  const description = 'set a new random password for a role and print the new connection string';
-  return withTarget(projectCommand('reset-password', description, 'reset-password dev')).action(
-    async (wanted: string | undefined, options: ConnectOptions) => {
-      const scope = await openProject(context, options);
-      const target = await findTarget(scope, wanted, options);
-      const { operations, connection_uri: uri } = await scope.api.request(
-        'POST /projects/:project/branches/:branch/roles/:role/reset_password',
-        { ...branchParams(target.branch), role: target.roleName, query: { database_name: target.databaseName } },
-      );
-      await scope.api.waitFor(operations);
-      show(context, options, { connection_uri: uri }, () => uri!);
-    },
-  );
 }
 
 /** Adds the argument and options that select the branch, role and database to connect to. */

@@ -1,9 +1,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Ask } from '../client/ask.ts';
-import { connectionStringCommand, resetPasswordCommand } from './connect.ts';
+import { connectionStringCommand } from './connect.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { projectsCommand } from './projects.ts';
+import { rolesCommand } from './roles.ts';
 import { storageCommand } from '../admin/storage.ts';
 import { ServedWorld } from '../../../test/clients/served-world.ts';
 import type { PgBuild } from '../../api/settings/pg-builds.ts';
@@ -20,7 +21,7 @@ test('projects can be deleted, recovered and purged, and reset-password prints a
     const commands = {
       projects: projectsCommand(context, () => ask),
       storage: storageCommand(context),
-      'reset-password': resetPasswordCommand(context),
+      roles: rolesCommand(context),
       'connection-string': connectionStringCommand(context),
     };
     const [name, ...words] = commandLine.split(' ');
@@ -61,7 +62,7 @@ test('projects can be deleted, recovered and purged, and reset-password prints a
     run('connection-string --project secret'),
     /store_passwords: false.*strata roles reset-password/,
   );
-  assert.match(await run('reset-password --project secret'), /^postgresql:\/\/stratadb_owner:\w+@.*\/stratadb/);
+  assert.match(await run('roles reset-password --project secret'), /postgresql:\/\/stratadb_owner:\w+@.*\/stratadb/);
 });
 
 function buildOf(pgVersion: number, name: string, fullVersion: string, features: PgBuild['features']): PgBuild {

@@ -26,9 +26,9 @@ export function withDriverOptions(command: Command): Command {
 }
 
 /**
- * Returns the host that must replace the one in `uri`, if any. A platform before 0.17.0 returns a loopback address to
- * every client. So does any platform through an SSH tunnel, and only Linux has the endpoints' own addresses. Over
- * HTTPS, a driver's form never has such an address, because that string would use no TLS.
+ * Returns the host that must replace the one in `uri`, if any. A platform returns a loopback address through an SSH
+ * tunnel, and only Linux has the endpoints' own addresses. Over HTTPS, a driver's form never has such an address,
+ * because that string would use no TLS.
  */
 export function remoteHost({ origin }: PlatformClient, uri: string, driver?: Driver): string | undefined {
   const [api, database] = [new URL(origin), new URL(uri)];

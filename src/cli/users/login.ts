@@ -4,7 +4,6 @@ import { hostname } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { Command } from 'commander';
 import type { Session } from '../../api/access/sign-in.ts';
-import { EARLY_RELEASE } from '../../api/client/releases.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatFields } from '../../base/format.ts';
 import { isLocalUrl } from '../../base/net/addresses.ts';
@@ -124,7 +123,7 @@ export function whoamiCommand(context: CliContext): Command {
           ['releases', `client ${versions.client_version}, platform ${api.release ?? 'unknown'}`],
         ]),
       );
-      if (api.mismatch === undefined || api.release === EARLY_RELEASE || options.output === 'json') return;
+      if (api.mismatch === undefined || options.output === 'json') return;
       context.printError(`to install the platform's client, run:\n${api.installCommand}`);
     },
   );

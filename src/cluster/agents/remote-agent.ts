@@ -259,7 +259,6 @@ function remoteFiles({ link, table }: RemoteAgentOptions): ComputeFiles {
     retainBases: async (ids) => void (await Promise.allSettled(shared().map((node) => filesOf(node).retainBases(ids)))),
     removeUnused: async (ownerOf, changedIds) => {
       const ownersOf = async (ids: string[]) => new Map(ids.map((id) => [id, ownerOf(id)]));
-      // An agent before 0.9.0 ignores `changedIds`, and checks all its files.
       return (await Promise.all(shared().map((node) => hostOf(node).removeUnused(ownersOf, changedIds)))).every(
         Boolean,
       );

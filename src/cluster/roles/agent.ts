@@ -67,7 +67,6 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
   const agent = await startLocalAgent(options, { ...node, disk, relay, storage }, orders, context);
   agent.computes.onQuestion(async (endpointId, question, signal) => {
     const { result } = await link.call(
-      // The list has its own method, because a control plane of 0.8.0 takes any question for a comparison.
       question.kind === 'nodes' ? 'computeNodes' : 'question',
       { endpointId, question },
       { signal, timeoutMs: QUESTION_TIMEOUT_MS },

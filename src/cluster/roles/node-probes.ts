@@ -36,7 +36,7 @@ export function startProbes(link: ControlLink, directories: readonly string[], o
     ...ofRole,
   ];
   const followPeers = (): void => {
-    // Keep the known peers if the call fails. A control plane of an earlier release lacks the method.
+    // Keep the known peers if the call fails.
     link.connection
       ?.call('peers', {})
       .then(({ result }) => prober.set([...own, ...(result as Peer[]).map(peerProbe)]))

@@ -264,7 +264,7 @@ export class Branches {
     const isCatalogSeen = this.#catalog.isRead(this.get(project.id, asked.id));
     const at = { lsn: options.parent_lsn, timestamp: options.parent_timestamp };
     const point = await findPoint(asked, at);
-    if (options.ids_apart === true && point.cut !== undefined)
+    if (options.disjoint_sequences === true && point.cut !== undefined)
       requireAllowed(metadata, point.keeper, 'disjoint_sequences');
     const parent = this.#parentFor(asked, point.branch);
 
@@ -290,7 +290,7 @@ export class Branches {
         catalog_is_seen: point.isHead && isCatalogSeen ? 1 : 0,
         disabled_subscriptions: this.#endpoints.records.subscriptionsOf(parent.id),
         ids_ahead: sequenceOffsetAt(metadata, point.branch, point.lsn),
-        ids_apart: options.ids_apart === true ? allocateSequenceOffset(metadata, project.id) : 0,
+        ids_apart: options.disjoint_sequences === true ? allocateSequenceOffset(metadata, project.id) : 0,
         annotation: JSON.stringify(options.annotation ?? {}),
         ...temporary,
         ...ownerOf(options.owner ?? asked),
@@ -626,7 +626,7 @@ export function refuseUnsupported(options: BranchCreateOptions, endpoints: reado
     const given = JSON.stringify(options.init_source);
     throw new StrataError('bad-request', `init_source must be "parent-data" or "schema-only", not ${given}`);
   }
-  if (options.ids_apart === true && options.init_source === 'schema-only') {
+  if (options.disjoint_sequences === true && options.init_source === 'schema-only') {
     throw new StrataError(
       'bad-request',
       'cannot use disjoint_sequences with a schema-only branch: it copies no rows, and its sequences restart',

@@ -130,7 +130,7 @@ test('finalizing a snapshot restore preserves the default flag, sequence ranges 
   const { world, project } = await worldWithSnapshot();
   await using _ = world;
   const { branches, snapshots, endpoints } = world.control;
-  const created = await branches.create(project, { name: 'dev', ids_apart: true }, [{}]);
+  const created = await branches.create(project, { name: 'dev', disjoint_sequences: true }, [{}]);
   await endpoints.lifecycle.wake(created.endpoints[0]!.id);
   const { snapshot } = await snapshots.create(project.id, created.branch.id, {});
   const dev = branches.update(project.id, created.branch.id, { expires_at: '2030-01-01T00:00:00Z' });

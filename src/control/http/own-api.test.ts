@@ -96,7 +96,7 @@ test('every route is specified by Neon or Strata, and responds as specified', as
   };
   await api.ok(200, 'POST', `${branch}/merge`, { merge: { source_branch_id: other.id, rules: { 'a.b': 'sum' } } });
   assert.equal(((await api.ok(200, 'GET', `${project}/merges?branch_id=${other.id}`))['merges'] as Json[]).length, 1);
-  const part = { source_branch_id: other.id, undo: true, pick: [{ table: 'a' }] };
+  const part = { source_branch_id: other.id, undo: true, cherry_pick: [{ table: 'a' }] };
   const listing = { source_branch_id: other.id, preview: true, rows: 1, prefer: 'theirs' };
   const preview = await api.ok(200, 'POST', `${branch}/merge`, { merge: listing });
   assert.deepEqual((preview['tables'] as Json[])[0]!['key'], ['id']);

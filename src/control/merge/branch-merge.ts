@@ -78,11 +78,11 @@ export async function mergeBranch(parts: MergeParts, asked: MergedPair, options:
   if (pair.source.id === pair.branch.id && !isRevert) {
     throw new StrataError('bad-request', `branch ${pair.branch.name} cannot be merged into itself`);
   }
-  if (options.undo === true && options.pick !== undefined && !isRevert) {
+  if (options.undo === true && options.cherry_pick !== undefined && !isRevert) {
     throw new StrataError('bad-request', 'cannot undo part of a merge: omit cherry_pick');
   }
-  const { settle, resolver = '' } = options;
-  if (settle !== undefined) resolveConflicts(parts.context.metadata, pair, resolver, settle);
+  const { resolve, resolver = '' } = options;
+  if (resolve !== undefined) resolveConflicts(parts.context.metadata, pair, resolver, resolve);
   if (options.preview === true) return mergeAsAsked(parts, pair, options);
   const { operations, metadata } = parts.context;
   const isSwitch = options.undo === true ? undoableFastForward(metadata, pair) !== undefined : options.fast_forward;
@@ -111,9 +111,9 @@ export function conflictMessage(merged: BranchMerge): string {
 }
 
 /** Returns a note for each resolution in the request that matched no conflict. */
-export function notesOnUnknown({ databases }: BranchMerge, settle: MergeOptions['settle'] = {}): string[] {
+export function notesOnUnknown({ databases }: BranchMerge, resolve: MergeOptions['resolve'] = {}): string[] {
   const met = new Set(databases.flatMap(({ settledIds = [] }) => settledIds));
-  return Object.entries(settle)
+  return Object.entries(resolve)
     .filter(([id, settlement]) => settlement !== null && !met.has(id))
     .map(([id]) => `conflict ${id} was not found: the id of a conflict changes when its values change`);
 }
@@ -149,7 +149,7 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeT
   if (undone !== undefined) return wakes.together(() => undoFastForward(parts, pair, undone, options));
   if (options.fast_forward === true && !isUndo) return wakes.together(() => fastForward(parts, pair, options));
   const isAllowed = refusalsOf(parts.context.metadata, pair.branch).fast_forward === undefined;
-  const mayFastForward = !isUndo && isAllowed && options.pick === undefined && options.isReviewed !== true;
+  const mayFastForward = !isUndo && isAllowed && options.cherry_pick === undefined && options.isReviewed !== true;
   const isPossible = async () =>
     mayFastForward && !options.job?.signal.aborted && wakes.together(() => canFastForward(parts, pair));
   const run = () => merge(parts, pair, options);
@@ -170,9 +170,9 @@ async function mergeAsAsked(parts: MergeParts, pair: MergedPair, options: MergeT
  * Returns true if the error means that the changes could not be merged, so that a fast-forward is worth suggesting.
  * Returns false for an outage, a concurrent write or an invalid option.
  */
-function isRejection(error: unknown, { max_wait_ms: maxWaitMs, rules, settle }: MergeTerms): error is StrataError {
+function isRejection(error: unknown, { max_wait_ms: maxWaitMs, rules, resolve }: MergeTerms): error is StrataError {
   if (!(error instanceof StrataError) || error instanceof BranchChangedError || maxWaitMs !== undefined) return false;
-  const hasResolutions = Object.keys({ ...rules, ...settle }).length > 0;
+  const hasResolutions = Object.keys({ ...rules, ...resolve }).length > 0;
   return error.code === 'conflict' || (error.code === 'bad-request' && !hasResolutions);
 }
 
@@ -203,7 +203,16 @@ interface Target {
 async function merge(parts: MergeParts, pair: MergedPair, options: MergeTerms): Promise<BranchMerge> {
   const { metadata, storage, merger, now } = parts.context;
   const { source, branch } = pair;
-  const { pick, undo, prefer, preview: isPreview = false, resolver = '', isReviewed, approval, job } = options;
+  const {
+    cherry_pick: pick,
+    undo,
+    prefer,
+    preview: isPreview = false,
+    resolver = '',
+    isReviewed,
+    approval,
+    job,
+  } = options;
   const { reverted, writeScript } = options;
   const copied = options.standIn ?? branch;
   const isSharded = currentLayout(metadata, copied) !== undefined;
@@ -437,7 +446,7 @@ async function commitsOf(
 async function mergedDatabases(
   { endpoints, catalog }: MergeParts,
   { source, branch }: MergedPair,
-  { db_name: asked, pick, reverted, writeScript }: MergeTerms,
+  { db_name: asked, cherry_pick: pick, reverted, writeScript }: MergeTerms,
 ): Promise<{ readonly names: readonly string[]; readonly isOneOfSeveral: boolean }> {
   await Promise.all([endpoints.catalogSync.refreshOrWake(branch), endpoints.catalogSync.refreshOrWake(source)]);
   const names = catalog.databases(branch.id).map(({ name }) => name);

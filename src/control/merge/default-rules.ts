@@ -23,7 +23,7 @@ export function rulesOf(options: Partial<MergeOptions>): Pick<RowMerge, 'rules' 
  * merged databases.
  */
 export function notesOnDefaultRules(
-  { default_rules: rules = {}, pick }: Partial<MergeOptions>,
+  { default_rules: rules = {}, cherry_pick: pick }: Partial<MergeOptions>,
   unused: readonly string[] = [],
 ): string[] {
   return Object.entries(rules).flatMap(([name, rule]) => {

@@ -76,7 +76,10 @@ export async function undoFastForward(
   return replace(parts, pair, plan, options);
 }
 
-function refuseOptions({ db_name: database, pick, max_wait_ms: maxWaitMs }: MergeTerms, what: string): void {
+function refuseOptions(
+  { db_name: database, cherry_pick: pick, max_wait_ms: maxWaitMs }: MergeTerms,
+  what: string,
+): void {
   if (database !== undefined || pick !== undefined) {
     throw new StrataError(
       'bad-request',

@@ -17,7 +17,11 @@ export function rejectMaskedRows(points: BranchPoints, { source, branch }: Merge
   if (source.init_source === 'masked') {
     reject(`${branch.name} does not descend from its current masked copy: reset a child branch to get the new data`);
   }
-  if (from !== undefined && hasMaskedTimeline(from) && (options.pick !== undefined || options.fast_forward === true)) {
+  if (
+    from !== undefined &&
+    hasMaskedTimeline(from) &&
+    (options.cherry_pick !== undefined || options.fast_forward === true)
+  ) {
     reject('its rows are masked: merge without a cherry-pick or a fast-forward, which applies only its schema changes');
   }
   if ((from === undefined || !hasMaskedTimeline(from)) && into !== undefined && hasMaskedTimeline(into)) {

@@ -80,7 +80,7 @@ export async function reviewRequest(
 ): Promise<{ readonly merge: BranchMerge; readonly approvable?: Approvable }> {
   parts.mergeRequests.requireOpen(request);
   const { source, branch } = pairOf(parts, request);
-  const terms = { ...asked, settle: resolve, resolver, preview: true, isReviewed: true };
+  const terms = { ...asked, resolve, resolver, preview: true, isReviewed: true };
   const merge = await mergeBranch(parts, { source, branch }, terms);
   if (countConflicts(merge) > 0) return { merge };
   const { db_name, prefer, rules, default_rules } = asked;

@@ -53,7 +53,7 @@ export async function revertCommits(parts: MergeParts, branch: BranchRow, terms:
   // The end of a time range can move between a preview and the revert.
   const revertName = terms.commit_id === undefined ? `since ${reverted.beforeLsn}` : `commit ${reverted.afterLsn}`;
   const undone = { ...reverted, revertName };
-  const asked = { ...options, undo: true, reverted: undone, pick, settle: resolve };
+  const asked = { ...options, undo: true, reverted: undone, cherry_pick: pick, resolve };
   let otherCommits: string[] = [];
   if (reverted.mixed?.length) {
     const trial = { ...asked, preview: true, rows: TRACED_ROWS, writeScript: undefined };

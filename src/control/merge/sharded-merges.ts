@@ -26,7 +26,7 @@ export function checkTraits(
   if (!isSharded) requireAllowed(metadata, source, 'merge_from');
   need('merge_into');
   if (options.undo === true) need('undo_merge');
-  if (options.pick !== undefined) need('cherry_pick');
+  if (options.cherry_pick !== undefined) need('cherry_pick');
   if (options.fast_forward === true) need('fast_forward');
   const hasRows = branches.points.schemaCopyOf(source) === undefined;
   if (!isSharded) {

@@ -6,7 +6,6 @@
  *
  * docs/reference/api.md has the same information for users.
  */
-import { isDeepStrictEqual } from 'node:util';
 import type { TSchema } from 'typebox';
 import { QUOTA_FIELDS } from '../../api/settings/quotas.ts';
 import { branchCreateBody } from '../../api/v2/branches.ts';
@@ -158,28 +157,6 @@ export function rejectUnsupportedFields(body: unknown, fields: Fields, current?:
     const meant = paths.find((path) => isLike(name, path.slice(path.lastIndexOf('.') + 1)));
     if (meant !== undefined) throw new StrataError('bad-request', `unknown field ${at}: did you mean ${meant}?`);
   }
-}
-
-/**
- * Lets a request use a field's current or former name. Copies each renamed field's value to its former name, which is
- * the one that released clients send and the control plane reads. `formerNames` maps current names to former ones, and
- * `path` is the position of `fields` in the request body. Throws if the request has both names with different values.
- */
-export function withFormerNames<Fields extends object>(
-  fields: Fields,
-  path: string,
-  formerNames: NoInfer<Partial<Record<keyof Fields, keyof Fields & string>>>,
-): Fields {
-  const copy = { ...fields };
-  for (const [current, former] of Object.entries(formerNames) as [keyof Fields & string, keyof Fields & string][]) {
-    if (fields[current] === undefined) continue;
-    if (fields[former] !== undefined && !isDeepStrictEqual(fields[current], fields[former])) {
-      const names = `${path}.${current} and its former name ${path}.${former}`;
-      throw new StrataError('bad-request', `${names} have different values: omit ${former}`);
-    }
-    copy[former] = fields[current];
-  }
-  return copy;
 }
 
 /** Throws for the first unsupported field in `value`, and yields the unknown fields before it. */

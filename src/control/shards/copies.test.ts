@@ -234,7 +234,7 @@ test('a sharded branch rejects merges of rows, LSN restores and other features t
   const time = mark(api.world);
   const calls: Parameters<Api['call']>[] = [
     ['POST', `${project}/branches`, { branch: { parent_lsn: '0/1500000' } }],
-    ['POST', `${project}/branches`, { branch: { ids_apart: true } }],
+    ['POST', `${project}/branches`, { branch: { disjoint_sequences: true } }],
     ['POST', `${path}/restore`, { source_branch_id: branchId, source_lsn: '0/1500000' }],
     ['POST', `${path}/snapshot?lsn=0/1500000`],
     ['POST', `${path}/merge`, { merge: { source_branch_id: dev } }],

@@ -23,7 +23,7 @@ export async function endDeadlocks(parts: ShardParts, { home, layout }: ShardedB
       const waits = await within(ANSWER_TIMEOUT_MS, computeShards.run(endpointId, layout.version, 'listWaits'));
       return waits.map((wait) => ({ ...wait, endpointId }));
     } catch (error) {
-      // The shard may be stopping, or have an agent of release 0.7. The other shards can still have a deadlock.
+      // The shard may be stopping. The other shards can still have a deadlock.
       log.debug({ endpointId, err: error }, 'could not list the lock waits of a shard');
       return [];
     }

@@ -106,8 +106,8 @@ export class Upgrades {
     const upgrade = chooseMethod(context, { ...change, branch: parent, from: point.branch.pg_version, to }, method);
     if (point.branch.follow_method === 'physical') throw refusal('upgrade_copy', 'physical', `branch ${parent.name}`);
     if (!point.isHead) requireAllowed(metadata, point.keeper, 'upgrade_past');
-    if (options.init_source === 'schema-only' || options.ids_apart === true) {
-      const kind = options.ids_apart === true ? 'a branch with disjoint sequences' : 'a schema-only branch';
+    if (options.init_source === 'schema-only' || options.disjoint_sequences === true) {
+      const kind = options.disjoint_sequences === true ? 'a branch with disjoint sequences' : 'a schema-only branch';
       throw rejection(upgrade, `${kind} has the version of its parent; create it, and then upgrade it`, 'bad-request');
     }
     const expiry = expiryAt(options.expires_at, now());

@@ -10,7 +10,7 @@ import type { Branch, BranchCreated } from '../../api/v2/branches.ts';
 import type { RowDifference } from '../../api/v2/diffs.ts';
 import type { Operation } from '../../api/v2/operations.ts';
 import { StrataError } from '../../base/errors.ts';
-import { type Api, ignoring } from './api.ts';
+import type { Api } from './api.ts';
 import { sleep } from './clock.ts';
 import type { BrokerHost, Database } from './session.ts';
 
@@ -217,9 +217,7 @@ export class TestBranches {
 
   async #readPrincipal(): Promise<Partial<Principal>> {
     if (this.#principal !== undefined) return this.#principal;
-    // Treat `not-found` as a key without an owner. Platforms before 0.5.0 have neither this route nor owners.
-    const access = await this.#api.request('GET /users/me/access').catch(ignoring('not-found'));
-    return (this.#principal = access?.principal ?? {});
+    return (this.#principal = (await this.#api.request('GET /users/me/access')).principal);
   }
 
   /** Returns the expiry of a branch that is to live for `durationMs` more, within the limit of a sandbox key. */

@@ -23,8 +23,7 @@ export async function storeWal(
   await Promise.all(
     clients.map(async (client) => {
       const failure = await client.storeWal().then(() => undefined, toStrataError);
-      // A safekeeper of release 0.9 does not know the request, and waiting for it would not help.
-      if ((failure === undefined || failure.code === 'bad-request') && --missingCount === 0) close();
+      if (failure === undefined && --missingCount === 0) close();
     }),
   );
   clearTimeout(timer);

@@ -9,7 +9,6 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { AgentContact } from '../../api/gateway/routes.ts';
-import { toStrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
 import type { GatewayClient } from './gateway-client.ts';
 
@@ -63,11 +62,7 @@ export class Reach {
    */
   async #ask(agent: AgentContact): Promise<string> {
     const asking = this.#gatewayOf(agent).call<unknown>('isCutOff', {});
-    // An agent of release 0.4 lacks the `isCutOff` method, and responds with `bad-request`. Count that as success,
-    // because it shows that the agent is reachable.
-    const isCutOff = await within(ANSWER_TIMEOUT_MS, asking).catch(
-      (error: unknown) => toStrataError(error).code !== 'bad-request',
-    );
+    const isCutOff = await within(ANSWER_TIMEOUT_MS, asking).catch(() => true);
     if (isCutOff !== false) throw new Error(`${agent.name} is unreachable or cut off`);
     return agent.name;
   }

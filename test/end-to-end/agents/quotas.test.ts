@@ -215,7 +215,7 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
     await sleep(6000); // Postgres restarts the worker after five seconds.
     assert.equal(await count(), 8000);
     assert(Number(await run(`SELECT pg_current_wal_insert_lsn() - '${start}'`)) < MB / 4);
-    await cli(platform, 'quotas', 'set', '--key', String(id), '--max-storage', 'none');
+    await cli(platform, 'quotas', 'update', '--key', String(id), '--max-storage', 'none');
     await waitUntil(async () => (await count()) >= 13_001, 'the subscription has caught up');
     assert.equal(await count(), 13_001);
 
@@ -242,7 +242,7 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
     const { id, branch } = await sandbox('unlogged', '--max-storage', '5MB');
     const { uri } = await branch();
     await assert.rejects(platform.psql(filling('scratch', 'NULL'), uri), { code: '53100', message: /quota of 5 MB/ });
-    await cli(platform, 'quotas', 'set', '--key', String(id), '--max-storage', '1GB');
+    await cli(platform, 'quotas', 'update', '--key', String(id), '--max-storage', '1GB');
     await platform.psql('INSERT INTO t VALUES (2)', uri);
   });
 
@@ -250,7 +250,7 @@ describe('a sandbox key has limits that SQL cannot lift', () => {
     const { id, branch, used } = await sandbox('logical', '--max-logical-size', '1GB');
     const { uri } = await branch();
     const limitMb = Math.ceil((await used()).logical_size_bytes / MB) + 5;
-    await cli(platform, 'quotas', 'set', '--key', String(id), '--max-logical-size', `${limitMb}MB`);
+    await cli(platform, 'quotas', 'update', '--key', String(id), '--max-logical-size', `${limitMb}MB`);
     await assert.rejects(platform.psql(filling('big'), uri), { code: '53100', message: /logical size quota/ });
     await platform.psql('DROP TABLE big', uri);
     await untilWritable(uri);

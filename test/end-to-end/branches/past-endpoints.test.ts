@@ -21,7 +21,7 @@ describe("a connection string with an LSN or a time reads the branch's past stat
     lsn = await platform.psql('SELECT pg_current_wal_insert_lsn()');
     time = await platform.psql(`SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS.MS"Z"')`);
     await platform.psql('SELECT pg_sleep(0.01); INSERT INTO notes VALUES (2); DROP ROLE guest');
-    await platform.cli(['reset-password', 'main']);
+    await platform.cli(['roles', 'reset-password', '--branch', 'main']);
   });
   after(() => platform?.destroy());
 
@@ -51,7 +51,7 @@ describe("a connection string with an LSN or a time reads the branch's past stat
     guest.username = guest.password = 'guest';
     await assert.rejects(platform.psql('SELECT 1', `${guest.href}?options=neon_lsn:${lsn}`), /not permitted to log in/);
     const old = `${await main()}?options=neon_lsn:${lsn}`;
-    await platform.cli(['reset-password', 'main']);
+    await platform.cli(['roles', 'reset-password', '--branch', 'main']);
     await assert.rejects(platform.psql(count, old), /password authentication failed/);
     assert.equal(await platform.psql(count, `${await main()}?options=neon_lsn:${lsn}`), '1');
   });

@@ -74,7 +74,7 @@ describe('an in-place restore rewinds a branch, and keeps the old state in a bac
     await platform.psql("CREATE ROLE reader LOGIN PASSWORD 'of then'");
     const time = await moment();
     await platform.psql('DROP ROLE reader');
-    const { stdout } = await platform.cli(['reset-password', '--role', 'stratadb_owner']);
+    const { stdout } = await platform.cli(['roles', 'reset-password']);
     const uri = /postgresql:\/\/\S+/.exec(stdout)![0];
     await platform.cli(['branches', 'restore', 'main', '--at', time]);
     assert.equal(await platform.psql("SELECT count(*) FROM pg_roles WHERE rolname = 'reader'", uri), '1');

@@ -55,7 +55,7 @@ describe('history is deleted after the retention period, unless it is still in u
     let stored: readonly Stored[] = [];
     const isDone = async (): Promise<boolean> => {
       try {
-        stored = await storage('--collect');
+        stored = await storage('--gc');
         return true;
       } catch (error) {
         assert.match(String(error), /try again in \d+ seconds/);

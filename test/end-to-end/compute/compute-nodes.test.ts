@@ -40,14 +40,14 @@ describe('the compute_nodes view lists the computes of the current project', () 
   });
 
   test("compute_nodes shows each compute's size", async () => {
-    const { stdout } = await platform.cli(['endpoints', 'set', 'dev', '--cu', '0.5-2', '--project', project]);
+    const { stdout } = await platform.cli(['endpoints', 'update', 'dev', '--cu', '0.5-2', '--project', project]);
     assert.match(stdout, /^size +0.5-2 CU$/m);
     const sizes = `SELECT string_agg(size, ', ' ORDER BY branch) FROM neon_local_pg.compute_nodes`;
     const main = await uriOf('main', '--project', project);
     await waitUntil(async () => (await platform.psql(sizes, main)) === '2 CU (0.5-2), unlimited', 'its size is known');
     assert.match((await platform.cli(['endpoints', 'list', '--project', project])).stdout, /0\.5-2 CU/);
     for (const size of ['1', '0.5-2'])
-      await platform.cli(['endpoints', 'set', 'dev', '--cu', size, '--project', project]);
+      await platform.cli(['endpoints', 'update', 'dev', '--cu', size, '--project', project]);
     await waitUntil(async () => (await platform.psql(sizes, main)) === '1 CU (0.5-2), unlimited', 'it has another one');
   });
 

@@ -24,14 +24,14 @@ describe("a compute's CPU and memory are limited to its size, which can change",
   before(async () => (platform = await TestPlatform.start()));
   after(() => platform?.destroy());
 
-  const setSize = (size: string) => platform.cliJson<Sized>(['endpoints', 'set', 'main', '--cu', size]);
+  const setSize = (size: string) => platform.cliJson<Sized>(['endpoints', 'update', 'main', '--cu', size]);
 
   test('a compute size is enforced by a cgroup, or is reported as not enforced', async (context) => {
     const client = await platform.connect();
     const { rows } = await client.query<{ pid: number }>('SELECT pg_backend_pid() AS pid');
     const { id, size_refusal: refusal } = await setSize('0.25');
     if (refusal !== undefined) {
-      const { stdout } = await platform.cli(['endpoints', 'get']);
+      const { stdout } = await platform.cli(['endpoints', 'show']);
       assert(stdout.includes(refusal));
       await assert.rejects(platform.cli(['doctor']), (error: Error & { stdout: string }) => {
         return error.stdout.includes(
@@ -76,7 +76,7 @@ describe("a compute's CPU and memory are limited to its size, which can change",
     if (refusal !== undefined) return context.skip(refusal);
     const group = cgroupOf(rows[0]!.pid);
     await setSize('0.25-0.5');
-    const getSize = () => platform.cliJson<Sized>(['endpoints', 'get', 'main']);
+    const getSize = () => platform.cliJson<Sized>(['endpoints', 'show', 'main']);
     assert.equal((await getSize()).size_cu, 0.25);
     const busy = client.query('DO $$ BEGIN LOOP END LOOP; END $$').catch(() => {});
     await waitUntil(async () => (await getSize()).size_cu !== 0.25, 'it has grown', 400_000);
@@ -112,7 +112,7 @@ describe("a compute's CPU and memory are limited to its size, which can change",
     await setSize('0.25-0.5');
     await client.query(`INSERT INTO large SELECT repeat('x', 900) FROM generate_series(1, 1000)`);
     await waitUntil(() => group.limits().processors === 0.5, 'it has grown', 60_000);
-    const { size_reason: reason } = await platform.cliJson<Sized>(['endpoints', 'get', 'main']);
+    const { size_reason: reason } = await platform.cliJson<Sized>(['endpoints', 'show', 'main']);
     assert.match(reason!, /^its processes waited for memory/);
 
     assert.equal((await setSize('0.25')).size_refusal, undefined);

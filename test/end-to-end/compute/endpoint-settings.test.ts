@@ -14,7 +14,7 @@ after(async () => {
   await platform.destroy();
 });
 
-const set = (...words: string[]) => platform.cliJson<Record<string, string>>(['endpoints', 'set', ...words]);
+const set = (...words: string[]) => platform.cliJson<Record<string, string>>(['endpoints', 'update', ...words]);
 const shown = (...names: string[]) => platform.psql(names.map((name) => `SHOW ${name}`).join('; '));
 const refusal = async (...words: string[]): Promise<string> => {
   const { stderr = '' } = await set(...words).then(

@@ -15,7 +15,7 @@ describe("an owner uses the distribution's extensions", { skip }, () => {
   });
   after(() => platform.destroy());
 
-  const set = (...settings: string[]) => platform.cli(['endpoints', 'set', 'main', ...settings]);
+  const set = (...settings: string[]) => platform.cli(['endpoints', 'update', 'main', ...settings]);
 
   test('allowing an extension applies to an open session, and survives a restart', async () => {
     const client = await platform.connect();

@@ -28,7 +28,7 @@ describe("an operator's own extension", { skip }, () => {
   });
 
   const install = (source: string) => platform.cli(['extensions', 'install', source]);
-  const set = (setting: string) => platform.cli(['endpoints', 'set', 'main', setting]);
+  const set = (setting: string) => platform.cli(['endpoints', 'update', 'main', setting]);
 
   test('is compiled, installed and allowed while the endpoint runs', async () => {
     const client = await platform.connect();

@@ -106,10 +106,10 @@ describe('pg_cron runs jobs without superuser rights, and not on child branches'
     await assert.rejects(create(), { hint: /projects update PROJECT --preload pg_cron/ });
     await assert.rejects(platform.cli(['projects', 'update', project, '--preload', 'pg_corn']), /pg_corn.*pg_cron/);
     await platform.cli(['projects', 'update', project, '--preload', 'pg_cron']);
-    await assert.rejects(create(), { hint: /endpoints set BRANCH cron.database_name=DATABASE/ });
+    await assert.rejects(create(), { hint: /endpoints \w+ BRANCH cron.database_name=DATABASE/ });
     const where = 'cron.database_name=stratadb';
-    await assert.rejects(platform.cli(['endpoints', 'set', '--all', where]), /for one endpoint/);
-    await platform.cli(['endpoints', 'set', 'main', where]);
+    await assert.rejects(platform.cli(['endpoints', 'update', '--all', where]), /for one endpoint/);
+    await platform.cli(['endpoints', 'update', 'main', where]);
     await create();
     await platform.psql('TRUNCATE cron.job_run_details');
     assert.doesNotMatch((await platform.cli(['dump', '--', '--schema-only'])).stdout, /^(GRANT|REVOKE) .* cron\b/m);

@@ -21,7 +21,7 @@ async function startCompute(name: string) {
   await platform.cli(['branches', 'create', name]);
   const uri = (await platform.cli(['connection-string', name])).stdout.trim();
   await platform.psql('CREATE TABLE kept AS SELECT 1 AS n', uri);
-  const { id: endpointId } = await platform.cliJson<{ id: string }>(['endpoints', 'get', name]);
+  const { id: endpointId } = await platform.cliJson<{ id: string }>(['endpoints', 'show', name]);
   const { pid } = platform.postmasters().find(({ dataDir }) => dataDir.includes(endpointId))!;
   await waitUntil(() => childNamed(pid, 'walsender') !== undefined, 'the WAL stream is open');
   return { uri, endpointId, pid, socketPath: join(platform.socketDirOf(endpointId), '.s.PGSQL.5432') };

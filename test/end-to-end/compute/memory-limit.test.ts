@@ -32,7 +32,7 @@ describe("a query that exceeds the compute's memory limit fails, and the compute
   let postmaster: number;
 
   const setSize = (size: string) =>
-    platform.cliJson<{ size_refusal?: string }>(['endpoints', 'set', 'main', '--cu', size]);
+    platform.cliJson<{ size_refusal?: string }>(['endpoints', 'update', 'main', '--cu', size]);
   const setMemory = async (size: string): Promise<void> => {
     await setSize(size);
     cgroupOf(postmaster).liftCpuLimit();

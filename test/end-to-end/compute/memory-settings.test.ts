@@ -15,9 +15,9 @@ let platform: TestPlatform;
 before(async () => (platform = await TestPlatform.start({ args: ['--compute-memory', '2GB'] })));
 after(() => platform.destroy());
 
-const endpoint = (name = 'main') => platform.cliJson<Endpoint>(['endpoints', 'get', name]);
+const endpoint = (name = 'main') => platform.cliJson<Endpoint>(['endpoints', 'show', name]);
 const buffersOf = async (name?: string) => (await endpoint(name)).compute_settings![0]!;
-const set = (...words: string[]) => platform.cli(['endpoints', 'set', ...words]);
+const set = (...words: string[]) => platform.cli(['endpoints', 'update', ...words]);
 const suspend = (name = 'main') => platform.cli(['endpoints', 'suspend', name]);
 const buffers = (uri?: string) => platform.psql('SHOW shared_buffers', uri);
 
@@ -79,7 +79,7 @@ test('a new size changes the buffers at the next start, and the other settings w
   await set('main', 'maintenance_work_mem=100MB');
   await set('main', '--cu', '0.5');
   assert.equal(await platform.psql(shown), '384MB\n100MB\n1536MB');
-  assert.match((await platform.cli(['endpoints', 'get'])).stdout, /maintenance_work_mem = 100MB \(set by a user\)/);
+  assert.match((await platform.cli(['endpoints', 'show'])).stdout, /maintenance_work_mem = 100MB \(set by a user\)/);
   await session.query('SELECT 1');
   await session.end();
 });

@@ -26,7 +26,7 @@ after(async () => {
   await platform?.destroy();
 });
 
-const set = (...words: string[]) => platform.cli(['endpoints', 'set', endpointId, ...words]);
+const set = (...words: string[]) => platform.cli(['endpoints', 'update', endpointId, ...words]);
 /**
  * Connects like libpq's `sslmode=verify-full`: whichever compute responds, its certificate must be valid for the
  * endpoint's address.
@@ -64,7 +64,7 @@ test('replicas are added under load, share the clients, and are removed when idl
   for (const client of [late[0]!, late[0]!, late[1]!, late[1]!]) await assertCancelsOverTls(client);
   for (let n = 0; n < 2; n++)
     await platform.psql('SELECT 1', `${uri}?options=endpoint%3D${endpointId}&sslmode=require`);
-  const { stdout: shown } = await platform.cli(['endpoints', 'get', endpointId]);
+  const { stdout: shown } = await platform.cli(['endpoints', 'show', endpointId]);
   assert.match(shown, /computes +2 of 1-2/);
   const { stdout: list } = await platform.cli(['endpoints', 'list']);
   assert.match(list, new RegExp(`replica of ${endpointId}`));

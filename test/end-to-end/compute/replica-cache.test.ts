@@ -17,7 +17,7 @@ suite('a read replica works with a page cache smaller than its database', slow()
     await superuser.query('CREATE EXTENSION pg_buffercache').finally(() => superuser.end());
     const created = ['endpoints', 'create', 'main', '--read-only'];
     const { id, connection_uri: uri } = await platform.cliJson<{ id: string; connection_uri: string }>(created);
-    if (!canEvictBuffers) await platform.cli(['endpoints', 'set', id, 'shared_buffers=16MB']);
+    if (!canEvictBuffers) await platform.cli(['endpoints', 'update', id, 'shared_buffers=16MB']);
     await content(uri);
     const admin = await platform.connectAdmin(id);
     const replayLsn = async (): Promise<string> =>

@@ -315,8 +315,8 @@ describe('a read replica follows its primary through suspends, crashes and resto
     const second = await create(branchId);
     await platform.psql('SELECT 1', await uriOf(second.id));
     await suspend(writerId);
-    const { stdout } = await platform.cli(['reset-password', 'main']);
-    assert.match(stdout, /^postgresql:/);
+    const { stdout } = await platform.cli(['roles', 'reset-password', '--branch', 'main']);
+    assert.match(stdout, /postgresql:/);
     const renewed = await uriOf(second.id);
     const isKnown = () =>
       platform.psql('SELECT 1', renewed).then(

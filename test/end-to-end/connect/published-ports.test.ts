@@ -108,7 +108,7 @@ describe("a platform behind a container's published ports", { skip: skip || noPs
     await assertConnects(await onHost('branches', 'create', 'dev'));
     await assertConnects(await onHost('connection-string', 'dev'));
     await assertConnects(await onHost('connection-string', 'dev', '--pooled'));
-    await assertConnects(await onHost('reset-password', 'dev'));
+    await assertConnects(await onHost('roles', 'reset-password', '--branch', 'dev'));
     assert.equal(await onHost('exec', '--parent', 'dev', '--', 'psql', '-XAtc', 'SELECT 1'), '1\n');
     await assertConnects(await onHost('projects', 'create', 'shop'));
     await onHost('projects', 'delete', 'shop', '--yes');

@@ -95,7 +95,7 @@ describe('a developer on another machine', { skip }, () => {
     const uri = await printed('branches', 'create', 'mine');
     assert.equal(await psql(uri, "UPDATE branch SET name = 'mine'"), 'UPDATE 1');
     assert.deepEqual((await readWithNode(uri)).pg, ['mine']);
-    assert.equal(await psql(await printed('reset-password', 'mine')), 'mine');
+    assert.equal(await psql(await printed('roles', 'reset-password', '--branch', 'mine')), 'mine');
     assert.equal(await psql(await printed('endpoints', 'create', 'mine', '--read-only')), 'mine');
     const { stdout } = await ada.strata('exec', '--', process.execPath, join(driversDir, 'read.js'));
     assert.deepEqual(JSON.parse(stdout).pg, ['shop']);
@@ -173,7 +173,7 @@ describe('a developer on another machine', { skip }, () => {
     for (const uri of [
       await printed('connection-string', 'mine'),
       await printed('connection-string', 'mine', '--driver', 'psql', '--no-ca-file'),
-      await printed('reset-password', 'mine'),
+      await printed('roles', 'reset-password', '--branch', 'mine'),
       (await json('branches', 'create')).connection_uris[0].connection_uri,
       (await json('endpoints', 'create', 'mine', '--read-only')).connection_uri,
     ]) {

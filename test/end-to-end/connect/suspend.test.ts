@@ -236,7 +236,7 @@ describe('an endpoint suspends after its timeout only if it is idle', () => {
   });
 
   test('autovacuum runs in every database before an idle suspend, even after a cold start', slow(), async () => {
-    await platform.cli(['endpoints', 'set', 'main', 'autovacuum_naptime=1h']);
+    await platform.cli(['endpoints', 'update', 'main', 'autovacuum_naptime=1h']);
     const client = await platform.connect();
     await client.query('CREATE DATABASE other');
     const other = Object.assign(new URL(platform.connectionString), { pathname: '/other' }).href;

@@ -182,7 +182,7 @@ export const SCENARIOS: Readonly<Record<JobKind, Scenario>> = {
     doneFrom: 'start',
     async prepare(s) {
       await s.sql(CHANGE);
-      return changes(s, `reset-password ${s.name}`, 'new');
+      return changes(s, `roles reset-password --branch ${s.name}`, 'new');
     },
   },
   restore: {

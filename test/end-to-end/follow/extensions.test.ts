@@ -262,7 +262,7 @@ suite('extensions move with their database', () => {
       const child = await move.create('child');
       await move.assertAllWork(child);
       assert.equal(await sql('SELECT count(*) FROM runs', child), '0');
-      await move.cli('endpoints', 'set', 'child', 'cron.database_name=stratadb');
+      await move.cli('endpoints', 'update', 'child', 'cron.database_name=stratadb');
       await untilRuns(1, child);
       await move.cli('endpoints', 'suspend', 'child');
     });

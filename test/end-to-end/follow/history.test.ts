@@ -188,7 +188,7 @@ for (const method of ['logical', 'physical'] as const) {
       await caughtUp();
       assert.match(await failure(write()), /the rule sum could repeat the changes/);
       assert.equal(await asApp('SELECT hits FROM counters'), '12');
-      await platform.cli(['unfollow', prod.id, '--yes']);
+      await platform.cli(['follow', 'stop', prod.id, '--yes']);
     },
   );
 }

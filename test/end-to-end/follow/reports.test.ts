@@ -65,7 +65,7 @@ test("the check's role can follow, and the branch lacks exactly the objects that
   const named = (value: unknown) => new Set(JSON.stringify(value).match(/(?:lost|kept)_\w+|large objects/g));
   assert.deepEqual([method, named(notes)], ['logical', named(check.methods)], notes.join('\n'));
   assert.equal(named(notes).size, 7);
-  await platform.cli(['unfollow', '--yes', 'told']);
+  await platform.cli(['follow', 'stop', '--yes', 'told']);
 });
 
 test(
@@ -135,7 +135,7 @@ test('only the children of the moments with a deviation get its warning', async 
   await waitUntil(async () => !/hidden/.test(await run('follow', 'status', 'prod')), 'the view is copied');
   assert.doesNotMatch(await branches('create', 'exact'), warning);
   assert.match(await branches('create', 'past', '--at', then), warning);
-  await run('unfollow', '--yes', 'prod');
+  await run('follow', 'stop', '--yes', 'prod');
 });
 
 test(
@@ -201,7 +201,7 @@ test(
     await waitUntil(async () => !(await doctor()).includes(slot), 'the previous slot is dropped');
     assert.deepEqual(await primary.replicationObjects(), ['slot standby']);
     await project.applied(await write(standby));
-    await platform.cli(['unfollow', '--yes', 'synced']);
+    await platform.cli(['follow', 'stop', '--yes', 'synced']);
     assert.deepEqual(await standby.replicationObjects(), []);
   },
 );

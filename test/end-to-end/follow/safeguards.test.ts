@@ -110,7 +110,7 @@ test('unfollow reports an undropped slot if it reaches a standby, and later drop
   relayed = standby;
   await source.sql(`SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'strata follow'`);
   assert.match(
-    (await platform.cli(['unfollow', '--yes', 'moved'])).stdout,
+    (await platform.cli(['follow', 'stop', '--yes', 'moved'])).stdout,
     /leads to a standby.*pg_drop_replication_slot/s,
   );
   assert.equal((await source.replicationObjects()).length, 1);

@@ -109,7 +109,7 @@ test("transaction IDs exceed the source's in the followed branch, in a child, an
   const prod = await follow(source, 'wide');
   assert.equal(await platform.psql(DELIVERABLE, await prod.connectionString(prod.branchId)), 't');
   await assertContinues((await prod.child('child')).uri);
-  await platform.cli(['unfollow', prod.id, '--yes']);
+  await platform.cli(['follow', 'stop', prod.id, '--yes']);
   await assertContinues(await prod.connectionString(prod.branchId));
 });
 

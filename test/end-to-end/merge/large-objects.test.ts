@@ -78,7 +78,7 @@ test('large objects with the same OID on both sides conflict, and either side ca
     conflicts.map(({ kind, table_name: table, key, sides }) => [kind, table, key, sides]),
     [['insert_exists', 'pg_largeobject', { loid: '2001' }, ['ours', 'theirs']]],
   );
-  const settled = await branches.merge('mine', { settle: { [conflicts[0]!.id]: { take: 'theirs' } } });
+  const settled = await branches.merge('mine', { resolve: { [conflicts[0]!.id]: { take: 'theirs' } } });
   assert.deepEqual(settled.conflicts, []);
   assert.equal(await branches.run('main', "SELECT encode(lo_get(2001), 'escape')"), 'mine');
 });

@@ -63,9 +63,12 @@ test('a cherry-pick condition selects the same rows as it does in psql', async (
     'UPDATE "User" SET n = 1',
   );
   const where = `email <> 'ann@x' AND seen >= '2020-01-02' AND id IN (SELECT id FROM staff)`;
-  await branches.merge('picked', { pick: [{ table: '"User"', where }] });
+  await branches.merge('picked', { cherry_pick: [{ table: '"User"', where }] });
   assert.equal(await branches.run('main', 'SELECT id FROM "User" WHERE n = 1'), '2');
-  assert.match(await refusal('picked', { pick: [{ table: 'User', where: ' ' }] }), /^400 the condition is empty/);
+  assert.match(
+    await refusal('picked', { cherry_pick: [{ table: 'User', where: ' ' }] }),
+    /^400 the condition is empty/,
+  );
 });
 
 test("a cherry-pick's WHERE condition does not use operators that the table's owner defined", async () => {
@@ -79,7 +82,7 @@ test("a cherry-pick's WHERE condition does not use operators that the table's ow
      CREATE OPERATOR tenant.= (LEFTARG = varchar, RIGHTARG = varchar, FUNCTION = tenant.same)`,
     `INSERT INTO tenant.notes VALUES ('a'), ('b')`,
   );
-  await branches.merge('tenant', { pick: [{ table: 'notes', where: `id = 'a'` }] });
+  await branches.merge('tenant', { cherry_pick: [{ table: 'notes', where: `id = 'a'` }] });
   assert.equal(await branches.run('main', 'TABLE tenant.notes'), 'a');
 });
 
@@ -283,7 +286,7 @@ test('the sum rule does not count a cherry-picked increment again after a time z
     'UPDATE hours SET n = n + 5',
   );
   const rules = { 'hours.n': 'sum' } as const;
-  await branches.merge('zones', { pick: [{ table: 'hours' }], rules });
+  await branches.merge('zones', { cherry_pick: [{ table: 'hours' }], rules });
   assert.deepEqual((await branches.merge('zones', { preview: true, rules })).conflicts, []);
   await branches.run('main', `ALTER DATABASE stratadb SET TimeZone = 'Asia/Tokyo'`);
   assert.match(
@@ -301,14 +304,14 @@ test('a conflict is resolved with the exact value given, and an invalid value is
     `UPDATE amounts SET big = 1, exact = 1, doc = '1'`,
     `UPDATE amounts SET big = 2, exact = 2, doc = '2'`,
   );
-  const pick = ['branches', 'pick', 'values', '--table', 'amounts', '--key', '[9007199254740993]'];
+  const pick = ['branches', 'cherry-pick', 'values', '--table', 'amounts', '--key', '[9007199254740993]'];
   const refused = await platform.cli([...pick, '-o', 'json']).then(
     () => assert.fail('it was merged'),
     (error: { stdout: string }) => JSON.parse(error.stdout) as MergeAnswer,
   );
   const [big, exact, doc] = refused.conflicts.map(({ id }) => id);
   await assert.rejects(
-    platform.cli([...pick, '--preview', '--settle', `${big}="abc"`]),
+    platform.cli([...pick, '--preview', '--resolve', `${big}="abc"`]),
     new RegExp(`conflict ${big} was resolved with "abc", which is not a valid bigint for amounts.big`),
   );
   const values = [
@@ -317,7 +320,7 @@ test('a conflict is resolved with the exact value given, and an invalid value is
     `${doc}={"a": [1.10]}`,
     '0000000000=ours',
   ];
-  const { stdout } = await platform.cli([...pick, ...values.flatMap((each) => ['--settle', each])]);
+  const { stdout } = await platform.cli([...pick, ...values.flatMap((each) => ['--resolve', each])]);
   assert.deepEqual(stdout.match(/conflict \w+ was not found/g), ['conflict 0000000000 was not found']);
   assert.equal(
     await branches.run('main', 'SELECT big, exact, doc FROM amounts'),
@@ -411,7 +414,7 @@ test('a merge preview lists the rows to write and the conflicts that are already
   );
   const options = { preview: true, rules: { 'stock.count': 'sum' } } as const;
   const [first] = (await branches.merge('listed', options)).conflicts;
-  await branches.merge('listed', { ...options, settle: { [first!.id]: { value: 'agreed' } } });
+  await branches.merge('listed', { ...options, resolve: { [first!.id]: { value: 'agreed' } } });
   const preview = await branches.merge('listed', { ...options, prefer: 'ours', rows: 10 });
   assert.deepEqual(
     preview.resolved_conflicts?.map((each) => [each.key, each.resolution, each.by_prefer]),

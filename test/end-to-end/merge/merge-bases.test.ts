@@ -97,7 +97,7 @@ test("a cherry-picked row's value becomes that row's merge base for later merges
     `UPDATE picked SET a = 'p' WHERE id < 4; DELETE FROM picked WHERE id = 4; INSERT INTO picked VALUES (5, 'p'), ` +
       `(6, 'p'), (7, 'p')`,
   );
-  await merge('picking', { pick: [{ table: 'picked' }] });
+  await merge('picking', { cherry_pick: [{ table: 'picked' }] });
   await branches.run(
     'main',
     `UPDATE picked SET a = 'a' WHERE id = 1; UPDATE picked SET a = 'ours' WHERE id = 3; DELETE FROM picked ` +
@@ -113,7 +113,7 @@ test("a cherry-picked row's value becomes that row's merge base for later merges
     conflicts.map(({ kind, key }) => [kind, key]),
     [['update_update', { id: '3' }]],
   );
-  await merge('picking', { settle: { [conflicts[0]!.id]: { take: 'ours' } } });
+  await merge('picking', { resolve: { [conflicts[0]!.id]: { take: 'ours' } } });
   assert.equal(await rowsOf('main', 'picked'), '(1,a,b) (2,a,b) (3,ours,b) (4,a,b) (7,a,ours)');
   await branches.delete('picking');
 });
@@ -126,7 +126,7 @@ test('a cherry-pick advances the merge base only for the cells that it changed',
   );
   for (const each of ['tagging', 'liking']) await branches.create(each);
   await branches.run('tagging', `UPDATE cells SET tags = tags || '{"c": 1}'`);
-  await merge('tagging', { pick: [{ table: 'cells' }] });
+  await merge('tagging', { cherry_pick: [{ table: 'cells' }] });
   await branches.run('liking', 'UPDATE cells SET likes = 15');
   for (const into of ['main', 'tagging']) await merge('liking', { into });
   await branches.run('main', `UPDATE cells SET tags = tags - 'a'`);
@@ -236,7 +236,7 @@ test(
         if (dice.roll(8) === 0) await branches.restoreAfter(into, `DELETE FROM ${table}`);
         const [theirs, ours] = [known.get(source)!, known.get(into)!];
         const ids = dice.roll(5) === 0 ? KEYS.filter((id) => theirs[id]!.value !== null && dice.roll(3) > 0) : KEYS;
-        const pick = ids === KEYS ? {} : { pick: [{ table, where: `id = ANY ('{${ids.join()}}')` }] };
+        const pick = ids === KEYS ? {} : { cherry_pick: [{ table, where: `id = ANY ('{${ids.join()}}')` }] };
         const merged = ours.map((version, id) =>
           ids.includes(id) && theirs[id]!.count > version.count ? theirs[id]! : version,
         );
@@ -281,7 +281,7 @@ test('a merge works when the branch point and last merge predate the retention p
     'the base is kept',
   );
   const isCollected = async (): Promise<boolean> => {
-    const stored = await storage('--collect').catch(() => []);
+    const stored = await storage('--gc').catch(() => []);
     return ['aging', 'unmerged'].every(
       (name) => stored.find((each) => each.name === name)?.oldest_timestamp !== undefined,
     );

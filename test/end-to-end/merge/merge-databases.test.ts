@@ -55,7 +55,7 @@ test('a conflict in one database blocks all databases, and each is resolved sepa
     conflicts.map(({ db_name: database, kind }) => [database, kind]),
     DATABASES.map((name) => [name, 'update_update']),
   );
-  const refused = platform.cli(['branches', 'merge', 'both', '--settle', `${conflicts[0]!.id}=theirs`]);
+  const refused = platform.cli(['branches', 'merge', 'both', '--resolve', `${conflicts[0]!.id}=theirs`]);
   await assert.rejects(refused, /update_update billing\.public\.items\.name id=2.*\n.*1 conflict: nothing was merged/s);
   assert.deepEqual(await names(), before);
   await platform.stop();
@@ -66,7 +66,10 @@ test('a conflict in one database blocks all databases, and each is resolved sepa
   assert.deepEqual(await names(), ['alone theirs', before[1]]);
   await branches.merge('both', { prefer: 'theirs' });
   assert.deepEqual(await names(), ['alone theirs', 'one theirs drei']);
-  await assert.rejects(branches.merge('both', { pick: [{ table: 'items' }] }), /specify db_name \(stratadb, billing/);
+  await assert.rejects(
+    branches.merge('both', { cherry_pick: [{ table: 'items' }] }),
+    /specify db_name \(stratadb, billing/,
+  );
 });
 
 test("deferred triggers of a multi-database merge run with an owner's privileges", async () => {

@@ -79,10 +79,10 @@ test('branches with disjoint sequences never share an ID, across repeated merges
   );
   const uris: string[] = [main];
   for (const name of ['apart', 'apart-too']) {
-    await platform.cli(['branches', 'create', '--name', name, '--ids-apart']);
+    await platform.cli(['branches', 'create', '--name', name, '--disjoint-sequences']);
     uris.push(await uriOf(name));
   }
-  await platform.cli(['branches', 'create', '--name', 'apart-below', '--parent', 'apart', '--ids-apart']);
+  await platform.cli(['branches', 'create', '--name', 'apart-below', '--parent', 'apart', '--disjoint-sequences']);
   uris.push(await uriOf('apart-below'));
   for (const uri of uris) await platform.psql(`${order(500)}; INSERT INTO narrow DEFAULT VALUES`, uri);
   await merge('apart-below', '--into', 'apart');
@@ -108,7 +108,7 @@ test('sequences stay disjoint after a one-database merge, a past branch point or
     billing(main),
   );
   const createApart = async (name: string, ...args: string[]): Promise<string> => {
-    await platform.cli(['branches', 'create', '--name', name, '--ids-apart', ...args]);
+    await platform.cli(['branches', 'create', '--name', name, '--disjoint-sequences', ...args]);
     return uriOf(name);
   };
   const branches = [main, await createApart('first')];

@@ -115,19 +115,19 @@ class Batch {
       if (conflicts.length === 0) return;
       const names = conflicts.map((each) => /\bs\d+\b/.exec(`${each.schema_name} ${each.message}`)?.[0]);
       assert(!names.includes(undefined), JSON.stringify(conflicts));
-      const [settle, failed] = [{ ...options.settle }, new Set<string>()];
+      const [resolve, failed] = [{ ...options.resolve }, new Set<string>()];
       for (const [at, { id, kind, message }] of conflicts.entries()) {
         const step = `${options.undo === true ? 'undo of ' : ''}${source} into ${into}`;
         const isDrop = migration !== undefined && DROPPED_BUT_WRITTEN.test(`${kind} ${message}`);
         const verdict = isDrop && migration.discarding.has(names[at]!) ? 'required' : 'rejected';
         this.fail(verdict, names[at]!, `${message ?? kind}\n${step}: ${JSON.stringify(conflicts[at])}`);
         if (isDrop) {
-          assert(!(id in settle), `the resolution had no effect: ${JSON.stringify(conflicts[at])}`);
-          settle[id] = { take: migration.side };
+          assert(!(id in resolve), `the resolution had no effect: ${JSON.stringify(conflicts[at])}`);
+          resolve[id] = { take: migration.side };
         } else failed.add(names[at]!);
       }
       await this.drop([...failed], options.undo === true ? [into] : [source, into]);
-      options = options.undo === true ? { ...options, prefer: 'ours' } : { ...options, settle };
+      options = options.undo === true ? { ...options, prefer: 'ours' } : { ...options, resolve };
     }
   }
 

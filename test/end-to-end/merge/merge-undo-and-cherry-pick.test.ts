@@ -79,19 +79,19 @@ test('conflicts are resolved one by one, and a resolution expires if the cell ch
   const [first, second, third] = conflicts
     .toSorted((a, b) => Number(a.key!['id']) - Number(b.key!['id']))
     .map(({ id }) => id);
-  assert.equal((await merge('sixth', '--preview', '--settle', `${first}=theirs`)).conflicts.length, 2);
-  assert.equal((await merge('sixth', '--preview', '--settle', `${second}="both"`)).conflicts.length, 1);
+  assert.equal((await merge('sixth', '--preview', '--resolve', `${first}=theirs`)).conflicts.length, 2);
+  assert.equal((await merge('sixth', '--preview', '--resolve', `${second}="both"`)).conflicts.length, 1);
   await platform.psql("UPDATE customers SET name = 'ours too' WHERE id = 200", main);
   await assert.rejects(
-    platform.cli(['branches', 'merge', 'sixth', '--settle', `${third}=ours`]),
+    platform.cli(['branches', 'merge', 'sixth', '--resolve', `${third}=ours`]),
     /1 conflict: nothing was merged/,
   );
   // A cherry-pick must leave the stored conflict resolutions in place for the later full merge.
   await platform.psql('UPDATE orders SET total = 8 WHERE id = 8', sixth);
-  await platform.cli(['branches', 'pick', 'sixth', '--table', 'orders']);
+  await platform.cli(['branches', 'cherry-pick', 'sixth', '--table', 'orders']);
   const [left, ...others] = (await merge('sixth', '--preview')).conflicts;
   assert.deepEqual([left!.key, others], [{ id: '200' }, []]);
-  await merge('sixth', '--settle', `${left!.id}=theirs`, '--ours');
+  await merge('sixth', '--resolve', `${left!.id}=theirs`, '--ours');
   const shown = 'SELECT name FROM customers WHERE id IN (200, 201, 202) ORDER BY id';
   assert.equal(await platform.psql(shown, main), 'theirs\nboth\nours');
 });
@@ -104,14 +104,14 @@ test('a cherry-pick applies single rows, and the next merge applies the rest', a
       "UPDATE orders SET total = 7 WHERE id = 7; INSERT INTO log VALUES ('picked')",
     seventh,
   );
-  const pick = (...args: string[]) => platform.cliJson<MergeAnswer>(['branches', 'pick', 'seventh', ...args]);
+  const pick = (...args: string[]) => platform.cliJson<MergeAnswer>(['branches', 'cherry-pick', 'seventh', ...args]);
   assert.deepEqual(counts(await pick('--table', 'customers', '--key', '["300"]')), { customers: [0, 1, 0] });
   const shown = (column: string) =>
     `SELECT ${column}, (SELECT total FROM orders WHERE id = 7) FROM customers WHERE id IN (300, 301) ORDER BY id`;
   const total = (await platform.psql('SELECT total FROM orders WHERE id = 7', main)).trim();
   assert.equal(await platform.psql(shown('name'), main), `picked|${total}\nname 301|${total}`);
   const again = ['--table', 'customers', '--where', "name = 'picked' AND id <> 300 -- one", '--database', 'stratadb'];
-  const { stdout } = await platform.cli(['branches', 'pick', 'seventh', ...again]);
+  const { stdout } = await platform.cli(['branches', 'cherry-pick', 'seventh', ...again]);
   assert.match(stdout, /merge seventh --into main --database stratadb --undo/);
   await assert.rejects(pick('--table', 'orders', '--where', 'true) ; SELECT (1'), /cannot insert multiple commands/);
   await assert.rejects(pick('--table', 'log', '--where', 'true'), /rows of log because it has no key/);
@@ -161,7 +161,7 @@ test('the sum rule counts each increment once across cherry-picks, merges and an
   const pick = [{ table: 'likes' }];
   await add('liked', 5);
   await branches.run('liked', 'INSERT INTO likes VALUES (3, 1)');
-  assert.equal(await after('liked', { pick, rules: {} }), '15 15 1');
+  assert.equal(await after('liked', { cherry_pick: pick, rules: {} }), '15 15 1');
   await add('main', 1);
   await add('liked', 1, 'id <> 2');
   // Subtract the earlier increment, so that row 2 of the source branch has the same value as in the merge base again.
@@ -169,7 +169,7 @@ test('the sum rule counts each increment once across cherry-picks, merges and an
   assert.equal(await after('liked'), '17 11 3');
   await add('main', 100);
   assert.equal(await after('liked', { undo: true }), '116 116 102');
-  assert.equal(await after('main', { into: 'liked', pick }), '117 111 103');
+  assert.equal(await after('main', { into: 'liked', cherry_pick: pick }), '117 111 103');
   await add('liked', 1000);
   assert.equal(await after('liked'), '1117 1111 1103');
   assert.equal(await after('main', { into: 'liked' }), '1117 1111 1103');
@@ -178,7 +178,7 @@ test('the sum rule counts each increment once across cherry-picks, merges and an
   // source and the target then both have the increment, but their merge base does not.
   await add('liked', 1, 'id = 1');
   await branches.create('liked-too', 'liked');
-  assert.equal(await after('liked-too', { pick }), '1118 1111 1103');
+  assert.equal(await after('liked-too', { cherry_pick: pick }), '1118 1111 1103');
   // Deleting the branch `liked-too` must not erase the record that rows were cherry-picked from it. The next merge with
   // the `sum` rule must report a conflict instead of adding the same increment twice.
   await branches.remove('liked-too');
@@ -187,7 +187,7 @@ test('the sum rule counts each increment once across cherry-picks, merges and an
   assert.match(unsure!.message!, /another merge may already have applied/);
   assert.match(doubt!.message!, /^the merge base is older/);
   assert.equal(
-    await after('liked', { settle: { [unsure!.id]: { value: '7' }, [doubt!.id]: { take: 'theirs' } } }),
+    await after('liked', { resolve: { [unsure!.id]: { value: '7' }, [doubt!.id]: { take: 'theirs' } } }),
     '7 1111 1103',
   );
   for (const branch of ['main', 'liked']) await add(branch, 1, 'id = 1');

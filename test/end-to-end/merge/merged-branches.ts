@@ -133,7 +133,7 @@ export class MergedBranches {
   /** Merges `source`, and accepts each conflict of the kind `unproven`. */
   mergeAccepting(source: string, options: MergedInto = {}) {
     return acceptingDoubts((settled) =>
-      this.merge(source, { ...options, settle: { ...options.settle, ...Object.fromEntries(settled) } }),
+      this.merge(source, { ...options, resolve: { ...options.resolve, ...Object.fromEntries(settled) } }),
     );
   }
 

@@ -219,8 +219,8 @@ describe('the console previews, applies and undoes merges', slow(noChromium), ()
     // Change all stored conflict resolutions while this page is open, as in another window. The page must still
     // merge with the resolutions that it shows.
     const { resolved_conflicts: resolved } = await branches.merge('feature', { preview: true, prefer: 'ours' });
-    const settle = Object.fromEntries(resolved!.map(({ id }) => [id, { value: 'unseen' }]));
-    await branches.merge('feature', { preview: true, settle });
+    const resolve = Object.fromEntries(resolved!.map(({ id }) => [id, { value: 'unseen' }]));
+    await branches.merge('feature', { preview: true, resolve });
     await tabTo(button('Merge'));
     await page.keyboard.press('Enter');
     await heading('Merged feature into main');

@@ -18,7 +18,7 @@ let directUri: string;
 before(async () => {
   platform = await TestPlatform.start();
   const { id } = await platform.cliJson<{ id: string }>(['endpoints', 'create', 'main', '--read-only']);
-  await platform.cli(['endpoints', 'set', id, 'strata.forward_writes=on']);
+  await platform.cli(['endpoints', 'update', id, 'strata.forward_writes=on']);
   uri = (await platform.cli(['connection-string', id, '--pooled'])).stdout.trim();
   directUri = (await platform.cli(['connection-string', id])).stdout.trim();
   await platform.psql(`CREATE TABLE notes (n int PRIMARY KEY, t text);

@@ -50,7 +50,7 @@ describe("a read-only endpoint forwards its pooled clients' writes to the primar
   });
 
   async function set(value: string): Promise<void> {
-    await platform.cli(['endpoints', 'set', endpointId, `strata.forward_writes=${value}`]);
+    await platform.cli(['endpoints', 'update', endpointId, `strata.forward_writes=${value}`]);
   }
 
   const isReader = async (session = client): Promise<boolean> =>

@@ -50,7 +50,7 @@ void describe('a platform follows a source without its object store, and is repl
   }
 
   async function stop({ project_id: project }: Follow): Promise<string> {
-    return (await old.cli(['unfollow', project, '--yes'])).stdout;
+    return (await old.cli(['follow', 'stop', project, '--yes'])).stdout;
   }
 
   test('without its store, the owner still confirms and drops slots', async () => {

@@ -13,7 +13,7 @@ test("a new shard inherits its source's size limits, and autoscales independentl
   context.after(() => shop.destroy());
   await shop.start();
   const setSize = (id: string, size: string) =>
-    shop.platform.cliJson<{ size_refusal?: string }>(['endpoints', 'set', id, '--cu', size]);
+    shop.platform.cliJson<{ size_refusal?: string }>(['endpoints', 'update', id, '--cu', size]);
   const sizeOf = async (id: string) =>
     (await shop.api<EndpointResponse>('GET', `${shop.projectPath}/endpoints/${id}`)).endpoint.size_cu;
   const homeId = (await shop.shards())[0]!.endpoint_id!;

@@ -127,7 +127,7 @@ describe('the features of a branch on two shards', slow(), () => {
 
   test('a read replica with strata.forward_writes says that a sharded database does not forward writes', async () => {
     const { id } = await platform.cliJson<{ id: string }>(['endpoints', 'create', 'main', '--read-only']);
-    await cli('endpoints', 'set', id, 'strata.forward_writes=on');
+    await cli('endpoints', 'update', id, 'strata.forward_writes=on');
     const replica = await cli('connection-string', id, '--database', 'stratadb');
     assert.equal(await platform.psql('SELECT n FROM lines WHERE k = 1 AND n = 1', replica), '1');
     const refusal = { message: /: write forwarding is not available for a sharded database$/, hint: /of the primary/ };

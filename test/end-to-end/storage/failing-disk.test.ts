@@ -47,9 +47,9 @@ describe('commits continue and the pageserver recovers when its disk fails', () 
       await commit();
       disk.fail(fault);
       await commit();
-      // Trigger a flush with `storage --collect`, which first flushes the in-memory layers.
+      // Trigger a flush with `storage --gc`, which first flushes the in-memory layers.
       await waitUntil(async () => {
-        const failure = await platform!.cli(['storage', '--collect']).then(
+        const failure = await platform!.cli(['storage', '--gc']).then(
           () => '',
           (error: unknown) => String(error),
         );
@@ -59,7 +59,7 @@ describe('commits continue and the pageserver recovers when its disk fails', () 
       assert(disk.recover() > 0);
       await waitUntil(
         () =>
-          platform!.cli(['storage', '--collect']).then(
+          platform!.cli(['storage', '--gc']).then(
             () => true,
             () => false,
           ),
@@ -70,7 +70,7 @@ describe('commits continue and the pageserver recovers when its disk fails', () 
 
   test('after every delta layer is corrupted, a repair restores ingest and all rows', async (context) => {
     if (platform === undefined) return context.skip('there is no C compiler');
-    await platform.cli(['storage', '--collect']);
+    await platform.cli(['storage', '--gc']);
     // Pause the pageserver with SIGSTOP, because a running compaction would replace the corrupted layers with intact
     // ones.
     const before = platform.descendants().find(({ command }) => command.endsWith('pageserver'))!.pid;

@@ -17,7 +17,7 @@ import { sizeLimits } from '../../endpoints/compute-size.ts';
 import { assertSizeAllowed } from '../../quotas/compute-quotas.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
 import { sourceWarnings } from '../../follow/deviations.ts';
-import { rejectUnsupportedFields, withFormerNames, branchCreateFields } from '../../routes/request-fields.ts';
+import { rejectUnsupportedFields, branchCreateFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
@@ -61,7 +61,7 @@ export function registerBranches({ serve, show, control }: ApiScope): void {
     const checked = await Promise.all(endpoints.map((each) => withPgSettings(context, postgres, each)));
     const expiresAt = limitedExpiry(access.key, branch?.expires_at, context.now(), parent.expires_at);
     const options = {
-      ...withFormerNames(branch ?? {}, 'branch', { disjoint_sequences: 'ids_apart' }),
+      ...branch,
       ...(expiresAt !== undefined && { expires_at: expiresAt }),
       ...(isRestrictedCopy && { restricted: true }),
       parent_id: parentId,

@@ -34,7 +34,6 @@ const UNSUPPORTED = [
   'archived',
   'restricted',
   'disjoint_sequences',
-  'ids_apart',
   'pg_version',
   'upgrade_method',
 ] as const;

@@ -69,7 +69,7 @@ export function mergeAnswer(control: Control, merge: BranchMerge, options: Parti
       ...databases.flatMap((each) => notesOf(each).map((note) => (isOne ? note : `${each.database}: ${note}`))),
       ...notesOnDefaultRules(options, first!.unusedRules),
       ...(count > conflicts.length ? [unlisted] : []),
-      ...(fastForward?.notes ?? notesOnUnknown(merge, options.settle)),
+      ...(fastForward?.notes ?? notesOnUnknown(merge, options.resolve)),
     ],
     operations: control.operations.byIds(ids).map(shapes.operation),
   };

@@ -3,7 +3,6 @@ import { StrataError } from '../../../base/errors.ts';
 import { conflictMessage, FastForwardPossible, mergeBranch } from '../branch-merge.ts';
 import { pastMerges } from '../past-merges.ts';
 import { sendError } from '../../routes/answers.ts';
-import { withFormerNames } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import { askerOf, mergeAnswer } from './merge-answer.ts';
 
@@ -20,7 +19,7 @@ export function registerMerges({ serve, control }: ApiScope): void {
     access.requireOnBranch('rows.read', params.project, body.merge.source_branch_id);
     const { branches } = control;
     if (body.merge.open === true) branches.restrictedRows.keepOpen(access, branches.get(params.project, params.branch));
-    const options = withFormerNames(body.merge, 'merge', { resolve: 'settle', cherry_pick: 'pick' });
+    const options = body.merge;
     const ready = (id: string) => branches.ready(params.project, id);
     const pair = { source: ready(options.source_branch_id), branch: ready(params.branch) };
     try {

@@ -98,7 +98,7 @@ export function registerMergeRequests(api: ApiScope): void {
       return { ...answer, ...shown, ...result.approvable, notes: [...result.notes, ...onRules], warnings };
     }
     const { merge, approvable } = await reviewRequest(control, row, options, resolver);
-    const answer = mergeAnswer(control, merge, { ...options, settle: options.resolve });
+    const answer = mergeAnswer(control, merge, options);
     return { ...answer, ...shown, ...approvable, notes: [...answer.notes, ...onRules] };
   });
   serve('POST /projects/:project/merge_requests/:request/approve', async (asked) => {

@@ -91,7 +91,7 @@ function revert(control: Control, branch: BranchRow, terms: RevertTerms): Promis
 
 async function revertAnswer(control: Control, branch: BranchRow, terms: RevertTerms): Promise<RevertAnswer> {
   const merge = await revertCommits(control, branch, terms);
-  const answer = mergeAnswer(control, merge, { settle: terms.resolve });
+  const answer = mergeAnswer(control, merge, terms);
   return {
     ...answer,
     conflicts: answer.conflicts.map((each) => (each.message ? { ...each, message: reworded(each.message) } : each)),

@@ -17,7 +17,7 @@ export async function findMaskedValues(
   parts: MergeParts,
   pair: MergedPair,
   { database, statements }: Pick<ScriptJob, 'database' | 'statements'>,
-  resolutions: Pick<MergeTerms, 'settle' | 'resolver'>,
+  resolutions: Pick<MergeTerms, 'resolve' | 'resolver'>,
 ): Promise<string[]> {
   const terms = { ...resolutions, db_name: database, preview: true, isReviewed: true, standIn: pair.branch };
   const { databases } = await mergeBranch(parts, pair, { ...terms, script: searchedText(statements) });

@@ -70,9 +70,7 @@ export async function reviewScript(
   const rehearsed = await parts.endpoints.lifecycle.wakes.together(() => rehearse(parts, asked));
   const { report, digests, settings, baseLsn, sourceLsn, lsn } = rehearsed;
   if (report.problems.length > 0) return rehearsed;
-  const problems = isMasked
-    ? await findMaskedValues(parts, { source, branch }, job, { settle: resolve, resolver })
-    : [];
+  const problems = isMasked ? await findMaskedValues(parts, { source, branch }, job, { resolve, resolver }) : [];
   if (problems.length > 0) return { ...rehearsed, report: { ...report, problems } };
   const unverified = [...rehearsed.unverified, ...findEarlierRuns(parts, request, branch)];
   const review: ScriptReview = {
