@@ -124,7 +124,9 @@ describe('the platform follows changes that SQL makes to databases and roles', (
     assert.notEqual(new URL(then).password, new URL(old).password);
     assert.equal(await platform.psql('SELECT 1', then), '1');
 
-    const renewed = (await platform.cliJson<{ connection_uri: string }>(['roles', 'reset-password', '--branch', 'passwords'])).connection_uri;
+    const renewed = (
+      await platform.cliJson<{ connection_uri: string }>(['roles', 'reset-password', '--branch', 'passwords'])
+    ).connection_uri;
     assert.equal(await platform.psql('SELECT 1', renewed), '1');
     assert.equal(await connectionString('passwords'), renewed);
     await assert.rejects(platform.psql('SELECT 1', own), /password authentication failed/);
