@@ -23,7 +23,10 @@ const LATER = 'UPDATE items SET tags = NULL WHERE id = 5';
 
 /** Each mistake, and a write that must make its script fail. */
 const MISTAKES: Readonly<Record<string, readonly [mistake: string, change?: string]>> = {
-  'an update of all rows': ['UPDATE items SET price = NULL, at = now()', 'UPDATE items SET price = 1 WHERE id = 1400'],
+  'an update of all rows': [
+    'UPDATE items SET price = NULL, at = make_date(2027, 1, 1)',
+    'UPDATE items SET price = 1 WHERE id = 1400',
+  ],
   'a cascaded deletion': ['DELETE FROM items WHERE id = 2', 'INSERT INTO items VALUES (2)'],
   'an insert': ['INSERT INTO items VALUES (-1)', 'INSERT INTO orders VALUES (-1, -1)'],
   'an insert under a NOT VALID key': ['INSERT INTO kinds VALUES (2)', 'INSERT INTO labels VALUES (2)'],
@@ -48,7 +51,7 @@ const DEFINITIONS = `CREATE TYPE span AS RANGE (subtype = float8);
   CREATE PROCEDURE tidy(n int) LANGUAGE sql AS ''`;
 const SCHEMA_MISTAKES = [
   ...['DROP TYPE span', 'DROP TABLE rich', 'DROP TABLE parts', 'DROP PROCEDURE tidy', 'DROP TRIGGER noted ON orders'],
-  ...['ALTER TABLE rich ALTER n DROP NOT NULL', 'ALTER TABLE rich DROP n CASCADE', 'ALTER TABLE rich DROP twice'],
+  ...['ALTER TABLE rich ALTER n DROP NOT NULL', 'ALTER TABLE rich DROP body'],
   ...['ALTER TABLE rich ALTER body SET STORAGE MAIN', 'ALTER TABLE rich ALTER body SET STATISTICS 7'],
   ...['ALTER TABLE rich ALTER year SET STORAGE PLAIN, ALTER year DROP DEFAULT', 'REVOKE ALL ON rich FROM PUBLIC'],
   ...['ALTER TABLE parts ALTER n DROP NOT NULL', 'ALTER TABLE parts DETACH PARTITION part', 'DROP VIEW totals'],
@@ -122,7 +125,7 @@ for (const version of OLDER_VERSIONS) {
     await copy('twin', 'theirs', LATER, older);
     const all = [...Object.values(MISTAKES).map(([mistake]) => mistake), ...SCHEMA_MISTAKES];
     const failures: string[] = [];
-    for (const mistake of isSlowRun ? all : ['DELETE FROM items WHERE id = 2; UPDATE rich SET n = 2']) {
+    for (const mistake of isSlowRun ? all : ['DELETE FROM items WHERE id = 2; DROP TABLE rich; DROP TYPE span']) {
       await copy('ours', 'twin', mistake, older);
       const failure = await scriptFor(mistake)
         .then((script) => run('ours', script, older))

@@ -15,6 +15,7 @@ import { inBatches, Spool, type SpoolStore } from '../core/spool.ts';
 import { type Column, readCells } from '../core/tables.ts';
 import { comparable } from '../core/wide-rows.ts';
 import { COMPARING } from '../diff/compare-databases.ts';
+import { forAnyMajor } from './older-servers.ts';
 import { block, constraintsChecked, counted, orphansNoted } from './patch-guards.ts';
 
 /** An insert has no `before`, and a delete has no `after`. */
@@ -119,7 +120,7 @@ export class RepairScript {
   }
 
   *#pieces(steps: RepairSteps, views: readonly string[], checked: readonly string[]): Generator<string> {
-    const lines = (statements: readonly string[]): string => statements.map((each) => `${each};\n`).join('');
+    const lines = (statements: readonly string[]): string => statements.map(forAnyMajor).join('');
     yield '\\set ON_ERROR_STOP on\n';
     yield lines([
       'BEGIN ISOLATION LEVEL READ COMMITTED',

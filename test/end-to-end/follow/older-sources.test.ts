@@ -75,12 +75,13 @@ void describe('a source that is older than any branch', slow(noPsql), () => {
       const migration = 'ALTER TABLE customers ADD email text;\nCREATE INDEX CONCURRENTLY ON customers (email);\n';
       await platform.psql(migration.replace('CONCURRENTLY', ''), (await prod.child('dev')).uri);
       await cli('merge-requests', 'create', 'dev', '--title', 'Email', '--script', file(migration), ...scope);
-      await cli('merge-requests', 'review', '1', ...scope);
-      await cli('merge-requests', 'approve', '1', '--yes', ...scope);
+      const review = await cli('merge-requests', 'review', '1', ...scope);
+      const id = /--review (\w+)/.exec(review)?.[1] ?? assert.fail(review);
+      await cli('merge-requests', 'approve', '1', '--review', id, ...scope);
       psql(await cli('merge-requests', 'show', '1', '--sql', ...scope), source.url());
       await source.sql(`CREATE TABLE later (id serial PRIMARY KEY); UPDATE customers SET email = 'a@example.com'`);
 
-      assert.match(await cli('follow', 'cutover', prod.id, '--yes'), /checksums of 4 tables match/);
+      assert.match(await cli('follow', 'cutover', prod.id, '--yes', '--accept-notes'), /checksums of 4 tables match/);
       const moved = await prod.connectionString(prod.branchId);
       assert.equal(await platform.psql('SELECT email FROM customers', moved), 'a@example.com');
       await source.sql(`SELECT pg_create_physical_replication_slot('strata_left')`, 'postgres');
