@@ -23,6 +23,7 @@ export function runCommandLine(args: readonly string[], context?: CliContext): P
     recovery: {
       recover: async (request) => (await import('./recovery/recover.ts')).recoverDirectory(request),
       drill: async (request) => (await import('./recovery/drill/drill.ts')).runDrill(request),
+      storeId: async (url) => (await import('./orchestration/storage/object-store.ts')).storeIdAt(url),
       listBackups: async (location) => (await import('./recovery/backup-unpack.ts')).findBackups(location),
       unpackBackup: async (request) => (await import('./recovery/backup-unpack.ts')).unpackBackup(request),
     },

@@ -16,6 +16,7 @@ const [first = ''] = args;
 hideSecretArguments(args);
 if (isRole(first)) await ROLES[first]();
 else if (first === 'private-platform') await (await import('./platform/private/main.ts')).runPrivatePlatform(args[1]);
+else if (first === 'scheduled-drill') await (await import('./recovery/drill/scheduled-drill.ts')).runScheduledDrill();
 else process.exitCode = await (await import('./command-line.ts')).runCommandLine(args);
 
 function isRole(name: string): name is ProcessRole {

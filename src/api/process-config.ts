@@ -2,7 +2,7 @@
  * The configuration of each role that runs as a child process. The supervisor sends it as one line of JSON
  * (base/process/service-process.ts), so it holds plain data only. Both sides use these types.
  */
-import type { StoreAccess } from '../base/store-access.ts';
+import type { StoreAccess, StorePlace } from '../base/store-access.ts';
 import type { Credentials } from '../base/trust/credentials.ts';
 
 export interface ProcessConfigs {
@@ -39,6 +39,7 @@ export interface SafekeeperProcessConfig extends ProcessConfig {
    */
   readonly objectStore?: string;
   readonly storeAccess?: StoreAccess;
+  readonly isStoreHeld?: boolean;
   readonly safekeeperCount?: number;
   /**
    * If true, the safekeeper uses the object store to detect that its disk has been replaced by an older copy
@@ -60,9 +61,7 @@ export interface PageserverProcessConfig extends ProcessConfig {
   /** The directories, tried in order, in which the pageserver builds or finds its native libraries. */
   readonly libraryDirs: readonly string[];
   readonly safekeepers: readonly ServiceAddress[];
-  readonly objectStore: {
-    readonly url: string;
-    readonly access?: StoreAccess;
+  readonly objectStore: StorePlace & {
     /** The address of the supervisor, from which the pageserver gets its generation number. */
     readonly supervisor: ServiceAddress;
     readonly cacheBytes?: number;

@@ -10,4 +10,11 @@ export interface StoreAccess {
   readonly overlayDirectory?: string | undefined;
 }
 
+/** Where a process finds the object store, which can move. While it is held, all writes wait. */
+export interface StorePlace {
+  readonly url: string;
+  readonly access?: StoreAccess | undefined;
+  readonly isHeld?: boolean | undefined;
+}
+
 export const DEFAULT_UPLOAD_INTERVAL_MS = 5_000;

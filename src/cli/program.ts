@@ -141,6 +141,8 @@ const COMMAND_GROUPS: Readonly<Record<string, Loaders>> = {
       tool && (await import('./data/export.ts')).exportCommand(context, tool),
     backup: async ({ context, options }) =>
       options.start && (await import('./admin/backup.ts')).backupCommand(context, options.pullBackup),
+    'object-store': async ({ context }) => (await import('./recovery/object-store.ts')).objectStoreCommand(context),
+    drills: async ({ context }) => (await import('./recovery/drills.ts')).drillsCommand(context),
     'recovery-key': async ({ context }) => (await import('./admin/recovery-key.ts')).recoveryKeyCommand(context),
     recover: async ({ context, options: { recovery } }) =>
       recovery && (await import('./recovery/recover.ts')).recoverCommand(context, recovery),

@@ -66,8 +66,8 @@ export interface ComputeEnvironment {
    * api/settings/backpressure-limits.ts.
    */
   readonly backpressure?: BackpressureLimits;
-  /** Set if the platform uploads continuously. It limits how far `ownWal` gets ahead of the safekeeper. */
-  readonly uploadIntervalMs?: number | undefined;
+  /** Has a value while the platform uploads continuously. It limits how far `ownWal` gets ahead of the safekeeper. */
+  readonly uploadIntervalMs?: (() => number | undefined) | undefined;
   /** True on a platform for tests, where computes are short-lived and commits need not survive a machine crash. */
   readonly isForTests?: boolean;
   /**

@@ -32,6 +32,7 @@ import { Branches, purgeProject } from './branches/branches.ts';
 import { SchemaBranches } from './branches/schema-branches.ts';
 import { ApiKeys } from './core/api-keys.ts';
 import { AuditLog } from './core/audit-log.ts';
+import type { StoreOwnership } from './core/store-ownership.ts';
 import type { ControlContext } from './core/context.ts';
 import { KeyedMutex } from '../base/concurrency/keyed-mutex.ts';
 import { Operations } from './core/operations.ts';
@@ -206,12 +207,17 @@ export class Control implements WakeService, WalKeys {
     return control;
   }
 
+  own(ownership: StoreOwnership): void {
+    this.context.ownership = ownership;
+    ownership.whileReplaced(() => this.#stopWork());
+  }
+
   /** Recovers the jobs that a crash interrupted, and resumes deletions in the background. */
   async recover(): Promise<void> {
     const { metadata, operations, ownership, log } = this.context;
     this.endpoints.lifecycle.reconcile();
     await this.context.computeAdmin.allowExtensions(new Settings(metadata).allowedExtensions);
-    ownership?.whileReplaced(() => this.#stopWork());
+    if (ownership !== undefined) this.own(ownership);
     if (ownership?.replaced !== undefined) return;
     if (!this.context.config.hasStandbys) {
       await recordBuilds(this.context);

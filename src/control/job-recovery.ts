@@ -63,6 +63,8 @@ const RECOVERIES: Readonly<Record<JobKind, Recovery>> = {
   },
   directory_import: ({ imports }, row) => imports.abandon(row),
   dump_import: fail('during the import: an incomplete project is removed, but an existing branch keeps what it got'),
+  // The start of the platform has finished a move that was committed.
+  store_move: abandon('during the move, and still uses its previous object store: run the command again'),
   backup: abandon('during the backup, or was restored from it'),
 };
 

@@ -68,6 +68,7 @@ export class ControlRole {
       ...(await readMetrics()),
       ...followMetrics(control),
       ...(admin.scheduledBackups?.metrics() ?? []),
+      ...(admin.copies?.drills.metrics() ?? []),
       sizeMetric(control.endpoints.records.active()),
       ...(await readResources(control.context, control.endpoints.lifecycle.wakes).then(resourceMetrics, () => [])),
     ];
@@ -132,6 +133,11 @@ export class ControlRole {
     this.#consumption.start();
     this.#history?.start();
     this.#isReady = true;
+  }
+
+  /** Call it when the platform has begun to upload continuously. */
+  own(ownership: StoreOwnership): void {
+    this.#control.own(ownership);
   }
 
   get jobs(): JobRunner {

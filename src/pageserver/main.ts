@@ -28,7 +28,7 @@ import { stateMetrics } from './serve/state-metrics.ts';
 import { replayValue } from './timeline/replay.ts';
 import { Eviction } from './store/eviction.ts';
 import type { ObjectStore } from '../object-store/object-store.ts';
-import { openObjectStore } from '../object-store/open-object-store.ts';
+import { MovableStore } from '../object-store/moving/movable-store.ts';
 import { BRIEF_RETRY } from '../object-store/retry.ts';
 import { type Generations, GenerationsClient } from '../api/generations.ts';
 import { replaceCorruptIndexes, takeGeneration } from './remote/reconcile.ts';
@@ -98,11 +98,12 @@ const CLOSE_UPLOADS_MS = 5_000;
 
 /** The entry point of the pageserver process. */
 export function runPageserverProcess(): Promise<void> {
-  return runServiceProcess(async (config: PageserverProcessConfig, identity) => {
+  return runServiceProcess(async (config: PageserverProcessConfig, identity, followStore) => {
     const log = createLog({ name: 'pageserver' });
-    const { url, access, supervisor, cacheBytes } = config.objectStore;
+    const { supervisor, cacheBytes } = config.objectStore;
     const generations = new GenerationsClient({ ...supervisor, token: identity });
-    const store = await openObjectStore(url, { retry: BRIEF_RETRY, access });
+    const store = await MovableStore.open(config.objectStore, { retry: BRIEF_RETRY });
+    followStore((place) => store.follow(place));
     const remote = { store, generations, ...(cacheBytes === undefined ? {} : { cacheBytes }) };
     const service = await runPageserver({ ...config, identity, remote, log });
     return { service, ready: { rpcPort: service.rpcPort, pagePort: service.pagePort } };

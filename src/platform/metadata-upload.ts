@@ -2,12 +2,9 @@
 import type { LocalAgent } from '../agent/main.ts';
 import type { StartOptions } from '../api/start-options.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
-import type { StoreAccess } from '../base/store-access.ts';
 import { within } from '../base/time-limit.ts';
 import { installedPackages } from '../compute/packages/server-environment.ts';
-import type { StoreOwnership } from '../control/core/store-ownership.ts';
 import type { Metadata } from '../control/metadata/metadata.ts';
-import type { ObjectStore } from '../object-store/object-store.ts';
 import { storeWal } from '../orchestration/quorum/store-wal.ts';
 import type { PlatformKeys } from '../orchestration/storage/platform-keys.ts';
 import type { StorageAdmin } from '../orchestration/storage/storage.ts';
@@ -16,6 +13,7 @@ import { MetadataUploader } from '../orchestration/upload/metadata-uploader.ts';
 import { recordEarlierBuilds } from './earlier-builds.ts';
 import type { Host } from './host/prepare-host.ts';
 import type { Services } from './services.ts';
+import type { PlatformStore } from './store/platform-store.ts';
 
 interface UploadParts {
   readonly options: StartOptions;
@@ -24,9 +22,7 @@ interface UploadParts {
   readonly services: Services;
   readonly metadata: Metadata;
   readonly keys: PlatformKeys;
-  readonly storeAccess: StoreAccess;
-  readonly ownership: StoreOwnership | undefined;
-  readonly store: ObjectStore;
+  readonly store: PlatformStore;
   readonly storage: StorageAdmin;
   readonly agent: LocalAgent;
 }
@@ -39,16 +35,17 @@ const SEND_WAL_TIMEOUT_MS = 1_000;
  * function starts the uploads, and waits for the first.
  */
 export async function prepareMetadataUpload(parts: UploadParts, cleanup: Cleanup): Promise<() => Promise<void>> {
-  const { options, host, services, metadata, keys, store } = parts;
-  const { uploadIntervalMs: intervalMs } = parts.storeAccess;
-  if (intervalMs === undefined || parts.ownership?.replaced !== undefined) return async () => {};
+  const { options, host, services, metadata, keys } = parts;
+  const { objects: store, ownership } = parts.store;
+  if (ownership === undefined || ownership.replaced !== undefined) return async () => {};
+  const { uploadIntervalMs: intervalMs } = ownership;
   const previousSoftware = async () => downloadSoftware(store, keys.ensure().metadataKey);
   await recordEarlierBuilds(metadata, previousSoftware, host.progress);
   const { computes } = parts.agent;
   const { tls, pgBinDir, allowedExtensions, confinement } = options;
   const uploader = new MetadataUploader({
     ...{ metadata, intervalMs, tls, dataDirectory: host.directory.path, strataVersion: parts.version, log: host.log },
-    ownership: parts.ownership,
+    ownership,
     open: async () => ({ store, metadataKey: keys.ensure().metadataKey }),
     software: () => ({ extensions: installedPackages(), pgBinDir, allowedExtensions, confinement }),
     storeWal: async (timeoutMs) => {

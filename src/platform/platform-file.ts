@@ -8,10 +8,10 @@ import { PLATFORM_FILE_NAME, type PlatformFile } from '../api/control.ts';
 import { LOOPBACK } from '../base/net/addresses.ts';
 import { writeFileDurably } from '../base/disk/durable-file.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
-import type { StoreAccess } from '../base/store-access.ts';
 import { packagesDirectory } from '../compute/packages/directories.ts';
 import type { Host } from './host/prepare-host.ts';
 import type { Services } from './services.ts';
+import type { PlatformStore } from './store/platform-store.ts';
 import type { StartOptions } from '../api/start-options.ts';
 
 export interface PlatformDescription {
@@ -19,25 +19,24 @@ export interface PlatformDescription {
   readonly version: string;
   readonly host: Host;
   readonly services: Services;
-  readonly objectStoreUrl: string;
-  readonly storeAccess: StoreAccess;
+  readonly store: PlatformStore;
 }
 
 export async function publishPlatformFile(description: PlatformDescription, cleanup: Cleanup): Promise<void> {
-  const { options, version, host, objectStoreUrl } = description;
+  const { options, version, host, store } = description;
   const { directory, installations, sharedMemoryDir } = host;
   const { safekeepers, pageserverAddress } = description.services;
   const shim = await host.shim;
   const platformFile = join(directory.path, PLATFORM_FILE_NAME);
-  const file: PlatformFile = {
+  let file: PlatformFile = {
     pid: process.pid,
     host: LOOPBACK,
     httpPort: options.httpPort,
     pgPort: options.pgPort,
     pageserver: pageserverAddress,
     safekeepers: [],
-    objectStore: objectStoreUrl,
-    storeAccess: description.storeAccess,
+    objectStore: store.place.url,
+    storeAccess: store.place.access,
     ...(options.walLimitBytes === undefined ? {} : { walLimitBytes: options.walLimitBytes }),
     installations: installations.all(),
     extensionsDir: packagesDirectory(),
@@ -54,6 +53,11 @@ export async function publishPlatformFile(description: PlatformDescription, clea
   };
   writePlatformFile();
   const stopWriting = safekeepers.watch(writePlatformFile);
+  store.watch(({ url, access }) => {
+    if (url === file.objectStore) return;
+    file = { ...file, objectStore: url, storeAccess: access };
+    writePlatformFile();
+  });
   cleanup.add(() => {
     stopWriting();
     rmSync(platformFile, { force: true });

@@ -15,7 +15,7 @@ import { logDirectory } from '../base/disk/log-directory.ts';
 import { LOOPBACK } from '../base/net/addresses.ts';
 import { Cleanup } from '../base/process/cleanup.ts';
 import { TlsServer } from '../base/net/tls-server.ts';
-import type { StoreAccess } from '../base/store-access.ts';
+import { StrataError } from '../base/errors.ts';
 import type { BranchRecycler } from '../control/branches/branch-recycler.ts';
 import { ControlRole, type ControlRoleConfig } from '../control/main.ts';
 import type { Metadata } from '../control/metadata/metadata.ts';
@@ -50,7 +50,11 @@ import { uploadCrashedCommits } from '../orchestration/upload/crashed-commits.ts
 import { prepareMetadataUpload } from './metadata-upload.ts';
 import { readPlatformMetrics } from './metrics.ts';
 import { assertUnusedObjectStore, chooseObjectStore } from '../orchestration/storage/object-store.ts';
-import { watchOwnership } from '../orchestration/storage/ownership-watch.ts';
+import { Copies } from '../orchestration/admin/copies.ts';
+import { Drills } from '../orchestration/admin/drills.ts';
+import { storeWal } from '../orchestration/quorum/store-wal.ts';
+import { PlatformStore } from './store/platform-store.ts';
+import { finishInterruptedMove, StoreMove } from './store/store-move.ts';
 import { importTemplate, provideTemplate, templateTimelineId } from '../orchestration/storage/template.ts';
 import { explainDiskFull, isNewPlatform } from '../orchestration/host/platform-directory.ts';
 import { forwardSql } from './host/sql-forwarding.ts';
@@ -60,6 +64,8 @@ import { proxySocketPath, type Services, startProxy, startStorageServices } from
 import { LocalUpgrades } from '../orchestration/upgrade/timeline-upgrades.ts';
 import { rejectMetadataFromBeforeUploads, rejectOutdatedMetadata } from '../orchestration/upload/outdated-metadata.ts';
 import { startWalRepair } from './wal-repair.ts';
+
+const UPLOAD_WAIT_MS = 15_000;
 
 export interface Platform {
   readonly connectionString: string;
@@ -77,13 +83,11 @@ export interface Platform {
   stop(): Promise<void>;
 }
 
-/** The open metadata database, its stored settings, and the URL of the object store. */
+/** The open metadata database, its stored settings, and the object store. */
 interface OpenedMetadata {
   readonly metadata: Metadata;
   readonly settings: Settings;
-  readonly objectStoreUrl: string;
-  readonly storeAccess: StoreAccess;
-  readonly ownership: ControlRoleConfig['ownership'];
+  readonly store: PlatformStore;
   readonly keys: PlatformKeys;
   /** Resolves to the reason when the metadata database can no longer be used. */
   readonly lost: Promise<string>;
@@ -133,7 +137,7 @@ async function bringUp(
     await assertUnusedObjectStore(absoluteLocation(options.objectStore), 'recover');
   const host = await prepareHost(claimed, options, version, cleanup);
   const opened = await openPlatformMetadata(options, host, cleanup);
-  const storeDirectory = directoryOfStore(opened.objectStoreUrl);
+  const storeDirectory = directoryOfStore(opened.store.place.url);
   if (storeDirectory !== undefined) host.confinement.hide(storeDirectory);
 
   progress('starting storage');
@@ -145,8 +149,8 @@ async function bringUp(
   proxy.catch(() => {});
   const upgrades = createUpgrades(foundation);
   const storage = createStorage(foundation, upgrades, (timelineId) => agent.computes.commitLsnOf(timelineId));
-  const store = await openObjectStore(opened.objectStoreUrl, { access: opened.storeAccess });
-  const schedule = chooseBackups(options.backups, opened.settings, opened.objectStoreUrl);
+  const store = opened.store.objects;
+  const schedule = chooseBackups(options.backups, opened.settings, opened.store.place.url);
   const recoveryKeys = new RecoveryKeys(opened.keys, store, cleanup, { storage, backups: schedule });
   const published = recoveryKeys.publish();
   const walRepair = await startWalRepair({ host, services, store, isBackup: backup !== undefined }, cleanup);
@@ -156,7 +160,10 @@ async function bringUp(
   // If the disk is nearly full, release more of the emergency disk reserve. The storage services may have used up the
   // space that was released earlier in the startup.
   host.disk.reserve.makeRoom();
-  const startUploads = await prepareMetadataUpload({ ...foundation, store, storage, agent }, cleanup);
+  const uploadCleanup = new Cleanup(); // A move of the object store can start the uploads later.
+  cleanup.add(() => uploadCleanup.run());
+  const prepareUploads = () => prepareMetadataUpload({ ...foundation, storage, agent }, uploadCleanup);
+  const startUploads = await prepareUploads();
   if (storage.uploads !== undefined) await uploadCrashedCommits(opened.metadata, storage, host.log);
   const control = new ControlRole(controlConfig(foundation, storage, agent), cleanup);
   // At shutdown, abort the computes that are still starting before stopping the control plane. The control plane would
@@ -173,7 +180,21 @@ async function bringUp(
   cleanup.add(() => backups.close());
   const databaseImports = new DatabaseImports({ dataDirectory: host.directory.path, log: host.log });
   const { children, safekeepers } = services;
+  const makeRecoverable = async (signal: AbortSignal): Promise<void> => {
+    await opened.store.own();
+    control.own(opened.store.ownership!);
+    if (storage.uploads === undefined) await prepareUploads().then((start) => start());
+    const isStored =
+      (await storage.storeMetadata(UPLOAD_WAIT_MS)) &&
+      (await storeWal(safekeepers, services.token, UPLOAD_WAIT_MS, signal));
+    if (!isStored) throw new StrataError('unavailable', 'the metadata or the WAL is not uploaded yet');
+    await recoveryKeys.publishOrThrow();
+  };
+  const storeMover = new StoreMove({ ...foundation, storage, jobs: control.jobs, makeRecoverable });
+  cleanup.add(() => storeMover.close());
+  const copies = createCopies(foundation, storage, scheduledBackups);
   const api = control.createApi({
+    ...{ copies, storeMover },
     safekeepers: walRepair.safekeeperAdmin,
     ...{ backups, scheduledBackups },
     recoveryKeys,
@@ -192,6 +213,7 @@ async function bringUp(
   recoveryKeys.advice().forEach((text) => progress(text));
   await publishPlatformFile(foundation, cleanup);
   scheduledBackups?.start(cleanup);
+  copies.drills.start(cleanup);
   safekeepers.resume();
   cleanup.add(() => safekeepers.close());
   cleanup.add(() => databaseImports.close()); // At shutdown, cancel the imports first, because they use the API.
@@ -212,11 +234,8 @@ async function bringUp(
   };
 }
 
-async function openPlatformMetadata(
-  options: StartOptions,
-  { directory, disk, secrets, progress, log }: Host,
-  cleanup: Cleanup,
-): Promise<OpenedMetadata> {
+async function openPlatformMetadata(options: StartOptions, host: Host, cleanup: Cleanup): Promise<OpenedMetadata> {
+  const { directory, disk, secrets, progress, log } = host;
   const lost = Promise.withResolvers<string>();
   const wasInPostgres = isInPostgres(directory.path);
   const metadata = openMetadata({
@@ -231,6 +250,7 @@ async function openPlatformMetadata(
   metadata.onFullDisk(() => disk.reserve.release());
   const settings = new Settings(metadata);
   const keys = new PlatformKeys(directory.path, settings);
+  await finishInterruptedMove(settings, keys, host);
   await prepareEncryption(options, keys, settings, progress);
   const objectStoreUrl = await chooseObjectStore(
     options.objectStore,
@@ -248,9 +268,9 @@ async function openPlatformMetadata(
     if (keys.status === undefined) await rejectMetadataFromBeforeUploads(store);
     else if (isInFile) await rejectOutdatedMetadata(metadata, { store, metadataKey: keys.ensure().metadataKey });
   }
-  const watched = { url: objectStoreUrl, access: storeAccess, metadata, progress, log };
-  const ownership = await watchOwnership(watched, cleanup);
-  return { metadata, settings, objectStoreUrl, storeAccess, ownership, keys, lost: lost.promise };
+  const place = { url: objectStoreUrl, access: storeAccess };
+  const store = await PlatformStore.open(place, { metadata, progress, log }, cleanup);
+  return { metadata, settings, store, keys, lost: lost.promise };
 }
 
 function createUpgrades({ host, services: { pageserver }, shim }: Foundation): LocalUpgrades {
@@ -295,7 +315,7 @@ function createStorage(
   });
 }
 
-function agentConfig({ options, host, services, shim, ownership }: Foundation, storage: StorageAdmin): AgentConfig {
+function agentConfig({ options, host, services, shim, store }: Foundation, storage: StorageAdmin): AgentConfig {
   const { directory, installations, certificates, user, sharedMemoryDir, secrets, progress, log } = host;
   const { safekeepers, pageserverAddress, pageAddress, supervisor, issuer, processors: cpus } = services;
   const { identity, pageserver } = services.agent;
@@ -329,7 +349,7 @@ function agentConfig({ options, host, services, shim, ownership }: Foundation, s
       tokens: new TimelineCredentials({ fetch: (timelineId) => issuer.timelineTokens(timelineId), identity, log }),
       adminPassword: secrets.adminPassword,
       backpressure: backpressureLimits(options.walLimitBytes),
-      uploadIntervalMs: ownership?.uploadIntervalMs,
+      uploadIntervalMs: () => store.ownership?.uploadIntervalMs,
       processors: cpus,
     },
     progress,
@@ -338,7 +358,7 @@ function agentConfig({ options, host, services, shim, ownership }: Foundation, s
 }
 
 function controlConfig(
-  { options, host, metadata, ownership }: Foundation,
+  { options, host, metadata, store: { ownership } }: Foundation,
   storage: StorageAdmin,
   { sizes, ...agent }: LocalAgent,
 ): ControlRoleConfig {
@@ -374,7 +394,7 @@ function createBackups(
   schedule: BackupSetting | undefined,
   parts: Pick<BackupSourceOptions, 'storage' | 'store' | 'holdShards'>,
 ): { readonly backups: Backups; readonly scheduledBackups: ScheduledBackups | undefined } {
-  const { metadata, settings, objectStoreUrl, version } = foundation;
+  const { metadata, settings, store, version } = foundation;
   const { directory, log } = foundation.host;
   const { pageserver } = foundation.services;
   const dataDirectory = directory.path;
@@ -382,12 +402,34 @@ function createBackups(
     jobs,
     source: backupSource({ ...parts, metadata, dataDirectory, pageserver }),
     platform: settings.get('object-store-id')!,
-    local: { dataDirectory, objectStoreUrl },
+    local: {
+      dataDirectory,
+      get objectStoreUrl() {
+        return store.place.url;
+      },
+    },
     encrypted: backupStoreOptions(dataDirectory, metadata, parts.store),
     strataVersion: version,
     log,
   };
-  return { backups: new Backups(options), scheduledBackups: schedule && new ScheduledBackups(schedule, options) };
+  const onComplete = (path: string, startedAtMs: number): void => {
+    settings.manualBackup = { directory: path, startedAtMs };
+  };
+  return {
+    backups: new Backups({ ...options, onComplete }),
+    scheduledBackups: schedule && new ScheduledBackups(schedule, options),
+  };
+}
+
+function createCopies(
+  { host: { directory, log }, store, settings, keys }: Foundation,
+  storage: StorageAdmin,
+  scheduledBackups: ScheduledBackups | undefined,
+): Copies {
+  const place = () => ({ url: store.place.url, ownership: store.ownership });
+  const parts = { store: store.objects, place, settings, keys };
+  const drills = new Drills({ ...parts, dataDirectory: directory.path, logsDir: directory.logsDir, log });
+  return new Copies({ ...parts, origin: directory.path, storage, scheduledBackups, drills });
 }
 
 async function serveApi(

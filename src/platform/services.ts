@@ -16,7 +16,6 @@ import type { Cleanup } from '../base/process/cleanup.ts';
 import { findCpus, SharedCpu } from '../base/process/cpu-affinity.ts';
 import { type RpcMethod, serveRpc } from '../base/net/rpc.ts';
 import { tunable } from '../base/process/tunable.ts';
-import type { StoreAccess } from '../base/store-access.ts';
 import { Identity } from '../base/trust/identity.ts';
 import { Issuer } from '../base/trust/issuer.ts';
 import { keepFresh } from '../base/trust/renewal.ts';
@@ -31,6 +30,7 @@ import { generationMethods, type Settings } from '../control/metadata/settings.t
 import { type ChildService } from './host/child-service.ts';
 import type { PlatformDirectory } from '../orchestration/host/platform-directory.ts';
 import { servicePorts } from './host/ports.ts';
+import type { PlatformStore } from './store/platform-store.ts';
 import { chooseSafekeepers, directoryOf, Safekeepers } from './safekeepers.ts';
 import { isInPostgres } from '../orchestration/host/metadata-location.ts';
 
@@ -38,8 +38,7 @@ export interface ServicesConfig {
   readonly options: StartOptions;
   readonly host: Host;
   readonly settings: Settings;
-  readonly objectStoreUrl: string;
-  readonly storeAccess: StoreAccess;
+  readonly store: PlatformStore;
   /** The proxy's wake requests wait until this promise resolves. */
   readonly wakeService: Promise<WakeService & WalKeys>;
 }
@@ -94,6 +93,7 @@ export async function startStorageServices(config: ServicesConfig, cleanup: Clea
     log,
   });
   cleanup.add(() => children.stop());
+  config.store.watch((place) => children.followStore(place));
   const supervisor = { host: LOOPBACK, port: server.port };
   const pageserverAddress = { host: LOOPBACK, port: ports.rpcPort };
   const pageserver = new PageserverClient({ ...pageserverAddress, token });
@@ -174,7 +174,7 @@ async function ownIdentity(issuer: Issuer, role: Role, log: Logger, cleanup: Cle
 }
 
 function createSafekeepers(
-  { host, settings, objectStoreUrl, storeAccess }: ServicesConfig,
+  { host, settings, store }: ServicesConfig,
   { children, pageserver, supervisor, token }: Pick<Services, 'children' | 'pageserver' | 'supervisor' | 'token'>,
 ): Safekeepers {
   const { directory, progress, log } = host;
@@ -194,8 +194,9 @@ function createSafekeepers(
           dataDir: directoryOf(directory.path, nodeId),
           port,
           socketPath,
-          objectStore: objectStoreUrl,
-          storeAccess,
+          objectStore: store.place.url,
+          storeAccess: store.place.access,
+          isStoreHeld: store.place.isHeld,
           checksDisk: true,
           safekeeperCount: safekeepers.current.configuration.members.length,
         }),
@@ -209,10 +210,7 @@ function createSafekeepers(
   return safekeepers;
 }
 
-function startPageserver(
-  { options, host, objectStoreUrl, storeAccess }: ServicesConfig,
-  services: Services,
-): Promise<ChildService> {
+function startPageserver({ options, host, store }: ServicesConfig, services: Services): Promise<ChildService> {
   const { directory } = host;
   return services.children.start('pageserver', () => ({
     host: LOOPBACK,
@@ -222,8 +220,7 @@ function startPageserver(
     libraryDirs: [directory.path, directory.runDir],
     safekeepers: addressesOf(services.safekeepers.current),
     objectStore: {
-      url: objectStoreUrl,
-      access: storeAccess,
+      ...store.place,
       supervisor: services.supervisor,
       ...(options.cacheBytes === undefined ? {} : { cacheBytes: options.cacheBytes }),
     },

@@ -44,7 +44,7 @@ async function recover(request: RecoveryRequest): Promise<RecoveryReport> {
   const { objectStore: url, overlayDirectory, progress } = request;
   const open = (access: StoreAccess) => openObjectStore(url, { access: { ...access, overlayDirectory } });
   const unowned = await openObjectStore(url, { access: { overlayDirectory }, retry: START_RETRY });
-  const keys = await openKeyring(unowned, request.recoveryKey);
+  const keys = request.keys ?? (await openKeyring(unowned, request.recoveryKey!));
   const { dataKey } = keys;
   if (!request.acceptsTakeover) await rejectInUse(unowned, progress);
   using target = await openTarget(request.dataDirectory);
@@ -60,7 +60,7 @@ async function recover(request: RecoveryRequest): Promise<RecoveryReport> {
     ...request,
     dataDirectory: target.path,
   });
-  writeRecoveryKey(target.path, request.recoveryKey.trim());
+  if (request.recoveryKey !== undefined) writeRecoveryKey(target.path, request.recoveryKey.trim());
   renewMetadataSecret(target.path);
   await pauseForTest('recovery-reconciled');
   markRecovery(target.path, 'finished');
@@ -129,6 +129,8 @@ async function fillDirectory(store: ObjectStore, keys: Keys, request: RecoveryRe
     moveToNewHost(context);
     const settings = new Settings(metadata);
     await writeIdentity(store, settings.get('object-store-id')!, keys); // The object may be corrupt or missing.
+    settings.noteRecovery('recovery', undefined);
+    settings.delete('unfinished-move');
     settings.set('object-store-url', request.objectStore);
     settings.set('owner-epoch', String(store.ownerEpoch));
     return {

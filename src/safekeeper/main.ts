@@ -12,12 +12,12 @@ import type { OffloadLimits, SafekeeperProcessConfig, ServiceAddress } from '../
 import { lockDirectory } from '../base/disk/directory-lock.ts';
 import { createLog, type Logger } from '../base/log.ts';
 import { listen } from '../base/net/rpc.ts';
-import { runServiceProcess } from '../base/process/service-process.ts';
+import { runServiceProcess, type StoreFollower } from '../base/process/service-process.ts';
 import { createRoleServer } from '../base/net/transport.ts';
 import type { StoreAccess } from '../base/store-access.ts';
 import type { Identity } from '../base/trust/identity.ts';
 import type { ObjectStore } from '../object-store/object-store.ts';
-import { openObjectStore } from '../object-store/open-object-store.ts';
+import { MovableStore } from '../object-store/moving/movable-store.ts';
 import { BatchUploader } from './batches/batch-uploader.ts';
 import { DiskEpoch } from './disk-epoch.ts';
 import { OffloadedWal } from './offloaded-wal.ts';
@@ -47,6 +47,9 @@ export interface SafekeeperConfig {
   /** The object store to offload WAL to (object-store/open-object-store.ts). If absent, all WAL stays on this disk. */
   readonly objectStore?: string;
   readonly storeAccess?: StoreAccess;
+  readonly isStoreHeld?: boolean;
+  /** Receives the function through which the object store is moved. */
+  readonly followStore?: (follower: StoreFollower) => void;
   /** The number of safekeepers, whose node IDs normally run from 1 to this value. Defaults to 3. */
   readonly safekeeperCount?: number;
   readonly offload?: Partial<OffloadLimits>;
@@ -84,13 +87,13 @@ const PRESENCE_INTERVAL_MS = 5_000;
 
 /** The entry point of the safekeeper process. */
 export function runSafekeeperProcess(): Promise<void> {
-  return runServiceProcess(async (config: SafekeeperProcessConfig, identity) => {
+  return runServiceProcess(async (config: SafekeeperProcessConfig, identity, followStore) => {
     const log = createLog({ name: `safekeeper-${config.nodeId}` });
     const onLost = (path: string): never => {
       log.fatal({ path }, 'files have disappeared from the data directory; restarting with the remaining files');
       process.exit(1);
     };
-    const service = await runSafekeeper({ ...config, identity, log, onLost });
+    const service = await runSafekeeper({ ...config, identity, log, onLost, followStore });
     return { service, ready: { port: service.port } };
   });
 }
@@ -104,15 +107,26 @@ export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeepe
   const lock = await lockDirectory(dataDir, LOCK_WAIT_MS);
   let epoch: DiskEpoch | undefined;
   try {
-    const { objectStore: url, storeAccess: access } = config;
-    const store = url === undefined ? undefined : await openObjectStore(url, { access });
+    const { objectStore: url, storeAccess: access, isStoreHeld: isHeld } = config;
+    const store = url === undefined ? undefined : await MovableStore.open({ url, access, isHeld });
+    const started = Promise.withResolvers<Offloading | undefined>();
+    config.followStore?.(async (place) => {
+      await store!.follow(place);
+      if (place.access?.uploadIntervalMs === access?.uploadIntervalMs) return;
+      // A move has turned on continuous upload.
+      const parts = (await started.promise)!;
+      if (parts.batches !== undefined) return;
+      parts.batches = batches = createBatchUploader({ ...config, storeAccess: place.access }, store!)!;
+      for (const { tenantId, timelineId } of timelines.list()) batches.notice(timelines.get(tenantId, timelineId));
+      batches.start();
+    });
     let { onLost } = config;
     const lost = (path: string): void => {
       onLost?.(path);
       onLost = undefined;
     };
     epoch = store !== undefined && config.checksDisk === true ? await checkDisk(config, store, lost) : undefined;
-    const batches = store && createBatchUploader(config, store);
+    let batches = store && createBatchUploader(config, store);
     const offloading = store && startOffloading(config, store, batches);
     const timelines = await Timelines.load(nodeId, dataDir, log, { offloading, onLost: lost, isInCluster });
     timelines.watch(() => epoch?.changed());
@@ -131,6 +145,7 @@ export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeepe
     const address = server.address();
     const port = typeof address === 'object' && address !== null ? address.port : config.port;
     batches?.start();
+    started.resolve(offloading);
     const presence = watchPresence(lock.path, lost);
     log.info({ nodeId, port, timelineCount: timelines.list().length }, 'safekeeper is ready');
     return {
@@ -219,6 +234,12 @@ function createBatchUploader(config: SafekeeperConfig, store: ObjectStore): Batc
 function startOffloading(config: SafekeeperConfig, store: ObjectStore, batches: BatchUploader | undefined): Offloading {
   const { nodeId, safekeeperCount, log, offload } = config;
   const wal = new OffloadedWal(store);
-  const options = { wal, nodeId, safekeeperCount: safekeeperCount ?? 3, hasBatches: batches !== undefined, log };
-  return { wal, batches, offloader: new Offloader({ ...options, limits: offload ?? {} }) };
+  const offloader = new Offloader({
+    ...{ wal, nodeId, safekeeperCount: safekeeperCount ?? 3, log, limits: offload ?? {} },
+    get hasBatches(): boolean {
+      return offloading.batches !== undefined;
+    },
+  });
+  const offloading: Offloading = { wal, batches, offloader };
+  return offloading;
 }

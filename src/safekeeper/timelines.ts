@@ -57,7 +57,8 @@ const REPLACEMENT_SUFFIX = '.replacement';
 export interface Offloading {
   readonly wal: OffloadedWal;
   readonly offloader: Offloader;
-  readonly batches?: ContinuousUpload | undefined;
+  /** A move of the object store can add it to a running safekeeper. */
+  batches?: ContinuousUpload | undefined;
 }
 
 /** Uploads recent WAL before the offloader does (batches/batch-uploader.ts). */

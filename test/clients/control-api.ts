@@ -17,7 +17,7 @@ import { World } from '../harness/fake-world.ts';
 import { MetricHistory } from '../../src/control/usage/metric-history.ts';
 import { createApiServer } from '../../src/control/http/server.ts';
 import { ApiDescription, type ApiDocument } from './api-description.ts';
-import { fakeBackups, fakeDatabaseImports, fakeSafekeepers } from './fake-admins.ts';
+import { fakeBackups, fakeCopies, fakeDatabaseImports, fakeSafekeepers } from './fake-admins.ts';
 import { assertAsNeon } from './neon-openapi.ts';
 
 export type Json = Record<string, unknown>;
@@ -79,6 +79,8 @@ export class Api implements AsyncDisposable {
         change: async () => 'new key',
         confirm: async () => {},
       },
+      copies: fakeCopies,
+      storeMover: { begin: async () => this.world.control.operations.begin('store_move', {}, 'finished') },
       databaseImports: fakeDatabaseImports,
       metrics: async () => this.metrics,
       history: this.history,

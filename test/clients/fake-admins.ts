@@ -1,4 +1,5 @@
 /** Fake safekeeper, backup and import services for API tests. Each response has every optional field set. */
+import type { CopyAdmin } from '../../src/control/admin/copy-routes.ts';
 import type { Backup } from '../../src/api/v2/backups.ts';
 import type { ServedBackups } from '../../src/api/cluster/backups.ts';
 import type { DatabaseImportAdmin } from '../../src/api/database-imports.ts';
@@ -87,4 +88,13 @@ export const fakeSafekeepers: SafekeeperAdmin = {
     ],
     failed: [{ timeline_id: 'b'.repeat(32), reason: 'the pageserver does not answer' }],
   }),
+};
+
+export const fakeCopies: CopyAdmin = {
+  report: async () => ({
+    copies: [{ kind: 'object_store', location: 's3://bucket', place: 'bucket', behind_seconds: 0 }],
+    ...{ survives_disk_loss: true, warnings: [], last_recovery: null, drill_interval_seconds: null },
+  }),
+  examine: async () => [],
+  drills: { schedule: () => {}, record: () => {}, metrics: () => [] },
 };

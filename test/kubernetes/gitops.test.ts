@@ -93,7 +93,7 @@ test('the rendered chart gives a working database, and applying it again changes
     '--dry-run=server',
   );
   await assertHasKeysAndData();
-  assert.match(await release.cli('doctor'), /^(confinement level .*\n)?no problems found/);
+  assert.match(await release.cli('doctor'), /^(confinement level .*\n)?copies [^]*\nno problems found/);
 });
 
 test('the pod of helm test can run under a resource quota', async () => {

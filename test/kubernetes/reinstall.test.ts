@@ -62,5 +62,5 @@ test('helm uninstall leaves no pod, and a new installation has all data', async 
 test('scrub and doctor find no problem', async () => {
   console.log((await release.cli('scrub')).split('\n').at(-1));
   await release.settle();
-  assert.match(await release.cli('doctor'), /^(confinement level .*\n)?no problems found(\nnote: .*)*$/);
+  assert.match(await release.cli('doctor'), /^(confinement level .*\n)?copies [^]*\nno problems found(\nnote: .*)*$/);
 });

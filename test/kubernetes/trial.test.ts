@@ -35,7 +35,7 @@ test('one helm install gives a working database', async () => {
   );
   assert.match(
     await release.cli('doctor'),
-    /^(confinement level .*\n)?no problems found(\nnote: (the loss of|a recovery needs|Postgres \S+ \(image\) has known) .*)*$/,
+    /^(confinement level .*\n)?copies [^]*\nno problems found(\nnote: (the loss of|a recovery needs|Postgres \S+ \(image\) has known) .*)*$/,
   );
 });
 

@@ -37,6 +37,11 @@ StrataObjectStoreBehind:
   for: 2m
   severity: critical
   summary: A recovery from the object store would lose more than the upload interval. Run "strata doctor".
+StrataDrillFailing:
+  expr: strata_drill_failing{{ $own }} == 1
+  for: 15m
+  severity: warning
+  summary: The last recovery drill has failed, so a real recovery may fail too. Run "strata doctor".
 StrataTimelineStopped:
   expr: strata_timelines_stopped{{ $own }} > 0
   for: 1m

@@ -86,6 +86,7 @@ export const JOB_KINDS = {
     right: 'branch.manage',
     steps: ['upload', 'restore'],
   },
+  store_move: { action: CONFIG, locks: NONE, right: 'platform.manage', steps: ['copy', 'switch'] },
   backup: { action: CONFIG, locks: NONE, right: 'platform.manage', steps: ['copy', 'switch'] },
 } as const satisfies Readonly<Record<string, JobTraits>>;
 

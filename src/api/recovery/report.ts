@@ -3,7 +3,9 @@
 export interface RecoveryRequest {
   readonly objectStore: string;
   /** The text of the recovery key. */
-  readonly recoveryKey: string;
+  readonly recoveryKey?: string;
+  /** What the recovery key would open. A scheduled drill has these instead. */
+  readonly keys?: { readonly metadataKey: string; readonly dataKey?: string | undefined };
   readonly dataDirectory: string;
   /** If set, all changes of the object store go to this directory instead, so that its owner is not affected. */
   readonly overlayDirectory?: string;

@@ -1,6 +1,7 @@
 /** Storage used by branches, and the status of the object store. */
 import type { Static } from 'typebox';
-import { described, enumOf, list, orNull, record } from './json-schema.ts';
+import { described, enumOf, exactObject, list, nullable, orNull, record } from './json-schema.ts';
+import { operation } from './operations.ts';
 import type { RouteTable } from './route.ts';
 import { amount, bytes, count, flag, lsn, text, time } from './values.ts';
 
@@ -22,6 +23,36 @@ const objectStore = record(
   },
 );
 export type ObjectStore = Static<typeof objectStore>;
+
+const dataCopy = record(
+  {
+    kind: enumOf('data_directory', 'safekeeper', 'object_store', 'scheduled_backup', 'manual_backup'),
+    location: text,
+    place: described(
+      enumOf('platform', 'same_disk', 'other_disk', 'bucket', 'unknown'),
+      'The platform itself, a directory compared with its data directory, or a bucket',
+    ),
+    behind_seconds: described(orNull(amount), 'The age of the oldest change that the copy lacks, or null if unknown'),
+  },
+  { behind_size: bytes, problem: text },
+);
+export type DataCopy = Static<typeof dataCopy>;
+
+const copyReport = record({
+  copies: list(dataCopy),
+  survives_disk_loss: described(flag, "Whether the data survives the loss of the platform's disks; see the warnings"),
+  warnings: list(text),
+  last_recovery: orNull(record({ kind: enumOf('drill', 'recovery'), at: time, is_passed: flag }, { error: text })),
+  drill_interval_seconds: orNull(count),
+});
+export type CopyReport = Static<typeof copyReport>;
+
+const drillInterval = nullable({ type: 'integer', minimum: 1, maximum: 365 * 86_400 } as const);
+const location = {
+  type: 'string',
+  pattern: '^(/|file:///|s3://[^@/?]+([/?]|$))',
+  description: 's3://bucket/prefix without credentials, or an absolute path on the machine that runs Strata',
+} as const;
 
 const branchKind = enumOf('branch', 'snapshot', 'merge_base', 'temporary', 'shard');
 export type BranchKind = Static<typeof branchKind>;
@@ -58,6 +89,32 @@ export const storageRoutes = {
     action: 'platform.read',
     summary: 'Get the status of uploads to the object store',
     response: record({ object_store: orNull(objectStore) }),
+  },
+  'POST /object_store/move': {
+    action: 'platform.manage',
+    summary: 'Move a platform on one machine from its directory to an empty object store. Poll the operation.',
+    body: exactObject({ location, encrypt: described(flag, 'By default, the new store is encrypted') }, ['location']),
+    status: 202,
+    response: record({ operation }),
+  },
+  'GET /copies': {
+    action: 'platform.read',
+    summary: 'List the copies of the data with their delays, and the last attempt of a recovery',
+    response: copyReport,
+  },
+  'PUT /drill_schedule': {
+    action: 'platform.manage',
+    summary: 'Run a recovery drill at an interval. Null ends the drills.',
+    body: exactObject({ interval_seconds: drillInterval }, ['interval_seconds']),
+    response: record({ interval_seconds: orNull(count) }),
+  },
+  'POST /drills': {
+    action: 'platform.manage',
+    summary: 'Record the result of a drill that the client has run. Without an error, the drill has passed.',
+    body: exactObject({ object_store_id: text, error: { type: 'string', maxLength: 1000 } as const }, [
+      'object_store_id',
+    ]),
+    response: record({}),
   },
   'GET /timelines': {
     action: 'platform.read',

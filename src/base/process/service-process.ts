@@ -9,6 +9,8 @@
  * - The service responds to each PING line with an ALIVE line, which shows that it is not stuck.
  * - The service responds to a METRICS line with METRICS followed by its metrics (metrics.ts) as JSON.
  * - A line that begins with CREDENTIALS carries JSON credentials that replace those of the configuration.
+ * - A line that begins with STORE carries a number and a `StorePlace` as JSON. Once the service follows that place, it
+ *   responds with STORE and the number.
  * - The service only reports a SIGTERM, as an ASKED line. A SIGTERM to all processes must not stop the services before
  *   the Postgres servers that need them, and only the supervisor knows whether all or one service were signalled. For
  *   the same reason, the service ignores SIGINT and SIGHUP.
@@ -18,6 +20,7 @@ import { createInterface } from 'node:readline';
 import { toStrataError } from '../errors.ts';
 import { ignoreOutputErrors } from '../log-writer.ts';
 import { type Metric, readCounted } from '../metrics.ts';
+import type { StorePlace } from '../store-access.ts';
 import type { Credentials } from '../trust/credentials.ts';
 import { Identity } from '../trust/identity.ts';
 import { type IdleHooks, freeMemoryWhenIdle } from './idle-memory.ts';
@@ -29,6 +32,10 @@ export const STOP = 'stop';
 export const FAILED = 'failed';
 export const METRICS = 'metrics';
 export const CREDENTIALS = 'credentials';
+
+export const STORE = 'store';
+
+export type StoreFollower = (place: StorePlace) => Promise<void>;
 
 export interface ServiceHandle {
   /**
@@ -42,12 +49,13 @@ export interface ServiceHandle {
 
 /**
  * Runs the service until it is asked to stop or the supervisor exits. `ready` is sent to the supervisor once the
- * service has started.
+ * service has started. A service must call `followStore` before it writes to the object store, which may be held.
  */
 export async function runServiceProcess<Config extends { readonly credentials: Credentials }>(
   start: (
     config: Config,
     identity: Identity,
+    followStore: (follower: StoreFollower) => void,
   ) => Promise<{ service: ServiceHandle; ready: Readonly<Record<string, unknown>> }>,
 ): Promise<void> {
   const say = (line: string): void => void process.stdout.write(`${line}\n`);
@@ -76,6 +84,13 @@ export async function runServiceProcess<Config extends { readonly credentials: C
     const credentials = JSON.parse(line.slice(CREDENTIALS.length)) as Credentials;
     (identity ??= new Identity(credentials)).update(credentials);
   });
+  const follower = Promise.withResolvers<StoreFollower>();
+  lines.on('line', (line) => {
+    if (!line.startsWith(`${STORE} [`)) return;
+    const [id, place] = JSON.parse(line.slice(STORE.length)) as [number, StorePlace];
+    // A failure ends the process, and its successor starts with the new place.
+    void follower.promise.then((follow) => follow(place)).then(() => say(`${STORE} ${id}`));
+  });
   const config = await new Promise<Config>((resolve) => {
     lines.once('line', (line) => {
       try {
@@ -94,7 +109,7 @@ export async function runServiceProcess<Config extends { readonly credentials: C
     if (line === PING && !isStopping) say(ALIVE);
     else if (line === METRICS) say(`${METRICS} ${JSON.stringify([...readCounted(), ...(metrics?.() ?? [])])}`);
   });
-  const { service, ready } = await start(config, identity).catch((error: unknown) => {
+  const { service, ready } = await start(config, identity, follower.resolve).catch((error: unknown) => {
     say(`${FAILED} ${JSON.stringify(toStrataError(error).message)}`);
     throw error;
   });

@@ -4,9 +4,10 @@ import type { Command } from 'commander';
 import type { DoctorReport, Finding } from '../../api/v2/monitoring.ts';
 import { type CliContext, type CommonOptions, openPlatform, platformCommand, show } from '../client/context.ts';
 import { CliError } from '../../base/cli-error.ts';
-import { formatBytes } from '../../base/format.ts';
+import { formatBytes, formatFields } from '../../base/format.ts';
 import type { SelectedPlatform } from '../client/platform.ts';
 import { confinementFields, readComputeResources } from './compute-resources.ts';
+import { copyFields, readCopies } from './copy-text.ts';
 import { probeServices } from './status.ts';
 import { listProjects } from '../client/entities.ts';
 import { describeVersions, postgresVersions } from './postgres-versions.ts';
@@ -19,7 +20,10 @@ export function doctorCommand(context: CliContext, setExitCode: (code: number) =
     .option('--fix', 'fix the problems that can be fixed without data loss')
     .action(async (options: CommonOptions & { readonly fix?: boolean }) => {
       const platform = openPlatform(context, options);
-      const { findings, notes } = await examine(platform, options.fix === true);
+      const [{ findings, notes }, copies] = await Promise.all([
+        examine(platform, options.fix === true),
+        readCopies(platform.api),
+      ]);
       if (findings.some((finding) => !finding.is_mended)) setExitCode(1);
       // Ignore a failure to list the projects. If the control plane is not responding, the findings already report
       // that.
@@ -27,10 +31,11 @@ export function doctorCommand(context: CliContext, setExitCode: (code: number) =
       const versions =
         file === undefined ? [] : await postgresVersions(api, file, await listProjects(api).catch(() => []));
       const confinement = (await readComputeResources(api))?.confinement;
-      show(context, options, { findings, notes, postgres_versions: versions, confinement }, () =>
+      show(context, options, { findings, notes, postgres_versions: versions, confinement, durability: copies }, () =>
         [
           ...(versions.length === 0 ? [] : [describeVersions(versions)]),
           ...confinementFields(confinement).map((field) => field.join(' level ')),
+          ...(copies === undefined ? [] : [formatFields(copyFields(copies, context.now()))]),
           ...(findings.length === 0 ? ['no problems found'] : findings.map((finding) => describe(finding))),
           ...(notes ?? []).map((note) => `note: ${note}`),
         ].join('\n'),

@@ -22,6 +22,7 @@ import {
   readComputeResources,
   stoppedFields,
 } from './compute-resources.ts';
+import { copyFields, readCopies } from './copy-text.ts';
 import { describeVersions, postgresVersions } from './postgres-versions.ts';
 import { followFields, listFollows } from '../client/follow-text.ts';
 import { maskedFields, readMasked } from '../masks/masking.ts';
@@ -57,7 +58,8 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
       const endpoints = await ofAllProjects(projects, (project) => listEndpoints(api, project));
       const activeCount = endpoints.filter((endpoint) => endpoint.current_state === 'active').length;
       const probed = await probeServices(file);
-      const [objectStore, { lags, silent }] = await Promise.all([
+      const [copies, objectStore, { lags, silent }] = await Promise.all([
+        isStarted ? readCopies(api) : undefined,
         isStarted && probed[0]?.up === true ? readObjectStore(api) : undefined,
         (isStarted ? readWalLags?.({ api, dataDirectory, file }) : undefined) ?? { lags: [], silent: [] },
       ]);
@@ -83,6 +85,7 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
         api_url: `${api.origin}/api/v2`,
         services,
         ...(typeof objectStore === 'object' ? { object_store: { ...objectStore, ...server } } : {}),
+        ...(copies && { durability: copies }),
         project_count: projects.length,
         endpoint_count: endpoints.length,
         active_endpoint_count: activeCount,
@@ -133,6 +136,7 @@ export function statusCommand(context: CliContext, readWalLags?: WalLagTool): Co
           ...(typeof objectStore === 'object'
             ? [['object store', describeObjectStore(objectStore, server)] as const, ...delayFields(objectStore)]
             : []),
+          ...copyFields(copies, context.now()),
           ['projects', String(projects.length)],
           ['endpoints', `${endpoints.length}, ${activeCount} active`],
           ...followFields(follows),
@@ -173,10 +177,11 @@ async function showRemoteStatus(context: CliContext, options: CommonOptions, api
   const [projects, store] = health === 'starting' ? [[]] : await Promise.all([listProjects(api), readObjectStore(api)]);
   const endpoints = await ofAllProjects(projects, (project) => listEndpoints(api, project));
   const follows = health === 'starting' ? [] : await listFollows(api);
-  const [version, masked, resources] = await Promise.all([
+  const [version, masked, resources, copies] = await Promise.all([
     readVersion(api),
     readMasked(api, projects),
     health === 'starting' ? undefined : readComputeResources(api),
+    health === 'starting' ? undefined : readCopies(api),
   ]);
   const status = {
     ready: health === 'ready',
@@ -185,6 +190,7 @@ async function showRemoteStatus(context: CliContext, options: CommonOptions, api
     api_url: `${api.origin}/api/v2`,
     services: nodes.map(({ name, address, state }) => ({ name, address, up: state === 'up' })),
     ...(typeof store === 'object' ? { object_store: store } : {}),
+    ...(copies && { durability: copies }),
     project_count: projects.length,
     endpoint_count: endpoints.length,
     active_endpoint_count: endpoints.filter((endpoint) => endpoint.current_state === 'active').length,
@@ -202,6 +208,7 @@ async function showRemoteStatus(context: CliContext, options: CommonOptions, api
       ...(nodes.length === 0 ? [] : [['nodes', nodeSummary] as const]),
       ['object store', typeof store === 'object' ? describeObjectStore(store, undefined) : 'unknown'],
       ...(typeof store === 'object' ? delayFields(store) : []),
+      ...copyFields(copies, context.now()),
       ['projects', String(projects.length)],
       ['endpoints', `${endpoints.length}, ${status.active_endpoint_count} active`],
       ...followFields(follows),

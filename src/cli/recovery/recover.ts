@@ -2,8 +2,15 @@
 import { resolve } from 'node:path';
 import { Command, Option } from 'commander';
 import type { RecoveryReport, RecoveryRequest } from '../../api/recovery/report.ts';
-import type { DrillReport, DrillRequest, ListedBackup, UnpackRequest } from '../../api/recovery/tools.ts';
+import {
+  type DrillReport,
+  type DrillRequest,
+  failureOf,
+  type ListedBackup,
+  type UnpackRequest,
+} from '../../api/recovery/tools.ts';
 import { CliError } from '../../base/cli-error.ts';
+import { toStrataError } from '../../base/errors.ts';
 import { formatAgo, formatCount, formatTable, quoteForShell } from '../../base/format.ts';
 import { readKeyFile } from '../../base/trust/recovery-key-file.ts';
 import { backupLocation } from '../admin/backup-options.ts';
@@ -12,12 +19,13 @@ import { ignoredYesOption, riskOption, withConsent } from '../client/consent.ts'
 import { notEmpty } from '../client/numbers.ts';
 import { type CliContext, type CommonOptions, outputOption, show } from '../client/context.ts';
 import { type CommandHelp, helpText } from '../client/help.ts';
-import { chooseDataDirectory } from '../client/platform.ts';
+import { chooseDataDirectory, selectPlatform } from '../client/platform.ts';
 import { catchSignals } from '../client/progress.ts';
 
 export interface RecoveryTools {
   readonly recover: (request: RecoveryRequest) => Promise<RecoveryReport>;
   readonly drill: (request: DrillRequest) => Promise<DrillReport>;
+  readonly storeId: (url: string) => Promise<string | undefined>;
   readonly listBackups: (location: string) => Promise<ListedBackup[]>;
   readonly unpackBackup: (request: UnpackRequest) => Promise<ListedBackup>;
 }
@@ -33,6 +41,8 @@ interface GivenOptions extends CommonOptions {
   readonly acceptLoss?: true;
 }
 
+const RECORD_TIMEOUT_MS = 5_000;
+const ERROR_LENGTH_MAX = 1000;
 const HELP: CommandHelp = {
   notes: `
 The command writes a data directory and exits. Then run "strata start" with your
@@ -104,7 +114,18 @@ async function drill(
   using interrupted = catchSignals(['SIGINT', 'SIGTERM', 'SIGHUP']);
   // A closed pipe or terminal must not end the process while the decrypted data is still on disk.
   process.stderr.on('error', () => {});
-  const report = await tools.drill({ objectStore, recoveryKey, progress, signal: interrupted.signal });
+  const record = (error: string | undefined) =>
+    recordDrill(context, tools, objectStore, error).catch(({ message }: Error) => {
+      if (options.output !== 'json') context.printError(`note: "strata status" will not show this drill: ${message}`);
+    });
+  const { signal } = interrupted;
+  const report = await tools.drill({ objectStore, recoveryKey, progress, signal }).catch(async (error: unknown) => {
+    const { code, message } = toStrataError(error);
+    // A wrong key, URL or credential says nothing about the store.
+    if (!signal.aborted && code !== 'forbidden' && code !== 'bad-request') await record(message);
+    throw error;
+  });
+  await record(failureOf(report));
   const rows = report.branches.map((each) => [
     ...[each.project_name, each.name, each.last_commit_at ?? '-', each.recovered_to ?? '-'],
     each.error ?? (each.table_count === null ? 'not ready' : `ok, ${formatCount(each.table_count, 'table')}`),
@@ -117,6 +138,15 @@ async function drill(
     ].join('\n\n'),
   );
   if (!report.is_passed) throw new CliError('the drill has failed: run "strata scrub" on the platform');
+}
+
+/** Tells the selected platform, because the drill must not write to the object store. */
+async function recordDrill(context: CliContext, tools: RecoveryTools, url: string, error: string | undefined) {
+  const { api } = selectPlatform(undefined, context);
+  const id = await tools.storeId(url);
+  if (id === undefined) throw new CliError('the object store names no platform');
+  const body = { object_store_id: id, error: error?.slice(0, ERROR_LENGTH_MAX) };
+  await api.request('POST /drills', { body, timeoutMs: RECORD_TIMEOUT_MS });
 }
 
 async function listBackups(

@@ -33,6 +33,8 @@ import {
   withLocalNames,
 } from '../../orchestration/host/certificates.ts';
 import { PlatformKeys } from '../../orchestration/storage/platform-keys.ts';
+import { Copies } from '../../orchestration/admin/copies.ts';
+import { Drills } from '../../orchestration/admin/drills.ts';
 import { RecoveryKeys } from '../../orchestration/storage/recovery-keys.ts';
 import { watchOwnership } from '../../orchestration/storage/ownership-watch.ts';
 import { storeAccessOf } from '../../orchestration/storage/store-access.ts';
@@ -188,7 +190,11 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   const backupParts = { store, storage, pageserver: connected.pageservers.client, holdShards: control.holdShards };
   const scheduledBackups =
     schedule && scheduleBackups(schedule, { ...parts, ...backupParts, jobs: control.jobs, version });
+  const place = () => ({ url: parts.objectStore.url, ownership });
+  const drills = new Drills({ ...parts, store, place, keys });
+  const origin = connected.safekeepers;
   const api = control.createApi({
+    copies: new Copies({ origin, store, place, storage, settings: parts.settings, keys, scheduledBackups, drills }),
     ...clusterAdmin({ ...parts, ...connected, backups, version }),
     ...tools,
     scheduledBackups,
@@ -233,6 +239,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   connected.startRepairing();
   connected.startUploads();
   scheduledBackups?.start(cleanup);
+  drills.start(cleanup);
   log.info({ version }, 'ready');
 }
 

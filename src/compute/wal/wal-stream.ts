@@ -17,7 +17,7 @@ export interface WalStreamOptions extends Omit<WalPushOptions, 'proposer' | 'sig
   /** The elected proposer, or a function that runs the deferred election. */
   readonly proposer: Proposer | ((signal: AbortSignal) => Promise<Proposer>);
   readonly delayMs: number;
-  readonly uploadIntervalMs?: number | undefined;
+  readonly uploadIntervalMs?: (() => number | undefined) | undefined;
 }
 
 /** WAL is late if its way to the safekeeper takes more than this share of the upload interval. */
@@ -86,11 +86,11 @@ export class WalStream {
   #attach(proposer: Proposer): void {
     const end = this.#ended.resolve;
     this.#proposer = proposer;
-    const { instanceDir, isUnhurried, uploadIntervalMs = Infinity } = this.#options;
+    const { instanceDir, isUnhurried, uploadIntervalMs } = this.#options;
     const onFlushed = isUnhurried === true ? (lsn: Lsn) => this.transit.flushed(lsn) : undefined;
     // This listener must precede that of `limitWal`.
     proposer.on('taken', (lsn) => this.transit.taken(lsn));
-    limitWal(instanceDir, proposer, () => this.transit.unsentMs > LATE_SHARE * uploadIntervalMs);
+    limitWal(instanceDir, proposer, () => this.transit.unsentMs > LATE_SHARE * (uploadIntervalMs?.() ?? Infinity));
     proposer.once('fenced', (term) => end(`another compute is the primary of this branch (term ${term})`));
     if (proposer.fenced) end('another compute is the primary of this branch');
     proposer.once('unfit', (reason) => end(`could not store the compute's WAL: ${reason}`));

@@ -51,8 +51,8 @@ export interface ControlContext extends Agent {
   readonly audit: AuditLog;
   /** The monitor of free disk space. Undefined if no disk is monitored. */
   readonly disk: DiskMonitor | undefined;
-  /** Undefined if the platform does not upload continuously. */
-  readonly ownership?: StoreOwnership | undefined;
+  /** Undefined while the platform does not upload continuously. A move of its object store sets it. */
+  ownership?: StoreOwnership | undefined;
   readonly config: ControlConfig;
   /** Returns the time in milliseconds since 1970. */
   readonly now: () => number;

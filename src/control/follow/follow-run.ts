@@ -221,8 +221,15 @@ export class FollowRun {
     const { context } = this.#parts;
     await assertMayOpen(context, this.#watch, spec.isCopied);
     const recordDeviations = deviationRecorder(context, this.#records, this.#row);
+    const { ownership } = context;
     const observer: FollowObserver = {
-      progress: (progress) => recordDeviations(progress.deviations).then(() => this.#noteProgress(progress)),
+      progress: async (progress) => {
+        await recordDeviations(progress.deviations);
+        this.#noteProgress(progress);
+        // Only a new attempt waits for uploads. A first copy would start over, so it may finish.
+        if (context.ownership !== ownership && this.#records.find(this.#row.id)?.copied_at !== null)
+          this.#interrupting.abort(new StrataError('unavailable', 'following restarts for the new object store'));
+      },
       copied: (lsn) => this.#noteCopied(lsn),
       recordSource: async (parts) => this.#records.record(this.#row.id, parts),
       recordedSource: async () => this.#records.recorded(this.#row.id),

@@ -30,6 +30,7 @@ import { requireOperation, admit } from '../routes/access.ts';
 import { registerApiKeys } from '../access/routes/api-key-routes.ts';
 import { registerAuditLog } from '../audit/routes/audit-routes.ts';
 import { registerBackups } from '../admin/backup-routes.ts';
+import { type CopyAdmin, registerCopies, type StoreMover } from '../admin/copy-routes.ts';
 import { registerFollows } from '../follow/routes/follow-routes.ts';
 import { examineFollows } from '../follow/follow-status.ts';
 import { sendError } from '../routes/answers.ts';
@@ -106,6 +107,9 @@ export interface PlatformAdmin {
   readonly backups: BackupAdmin;
   readonly recoveryKeys?: RecoveryKeyAdmin;
   readonly scheduledBackups?: BackupMonitor | undefined;
+  readonly copies?: CopyAdmin;
+  /** Absent in a cluster. */
+  readonly storeMover?: StoreMover;
   readonly databaseImports: DatabaseImportAdmin;
   readonly readMetrics: () => Promise<readonly Metric[]>;
   readonly logs: LogSource;
@@ -224,6 +228,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
       registerApiKeys(api);
       if (options.consumption !== undefined) registerConsumption(api, options.consumption);
       if (options.backups !== undefined) registerBackups(api, options.backups, options.recoveryKeys);
+      if (options.copies !== undefined) registerCopies(api, options.copies, options.storeMover);
       if (options.recoveryKeys !== undefined) registerRecoveryKey(api, options.recoveryKeys);
       if (options.databaseImports !== undefined) registerDatabaseImports(api, options.databaseImports);
       registerFollows(api);
@@ -274,6 +279,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
           ...(options.nodes?.examine() ?? []),
           ...(await examine(control, repair, access)),
           ...(options.scheduledBackups?.examine() ?? []),
+          ...((await options.copies?.examine()) ?? []),
           ...examineFollows(control, access),
         ];
         return notes.length === 0 ? { findings } : { findings, notes };

@@ -189,7 +189,8 @@ function branchesWithLsns() {
 
 function detachFromOriginal(copy: SqliteStatements): void {
   const names = ['object-store-url', 'object-store-id', 'owner-epoch', 'keyring', 'backup-schedule'];
-  copy.run(db.deleteFrom('settings').where('name', 'in', names));
+  const ofCopies = ['drill-schedule', 'last-recovery', 'manual-backup', 'unfinished-move'];
+  copy.run(db.deleteFrom('settings').where('name', 'in', [...names, ...ofCopies]));
   skipEndpointAddresses(copy);
 }
 

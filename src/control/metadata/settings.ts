@@ -25,6 +25,10 @@ export type SettingName =
   | `cache-groups-${string}`
   | 'cluster-version'
   | 'control-addresses'
+  | 'drill-schedule'
+  | 'last-recovery'
+  | 'manual-backup'
+  | 'unfinished-move'
   | 'object-store-url'
   | 'object-store-id'
   | 'oidc-projects'
@@ -45,6 +49,20 @@ export type SettingName =
   | `used-extensions-${string}`
   | 'last-safekeeper-id'
   | 'rights-revision';
+
+export interface RecoveryAttempt {
+  readonly kind: 'drill' | 'recovery';
+  readonly atMs: number;
+  readonly error?: string | undefined;
+  /** The time of the last attempt that succeeded. */
+  readonly passedAtMs?: number | undefined;
+}
+
+export interface ManualBackup {
+  /** Absent in a cluster, whose backups are written on the client's machine. */
+  readonly directory?: string;
+  readonly startedAtMs: number;
+}
 
 export class Settings implements Generations {
   readonly #metadata: Metadata;
@@ -71,6 +89,31 @@ export class Settings implements Generations {
         .values({ name, value })
         .onConflict((conflict) => conflict.column('name').doUpdateSet({ value })),
     );
+  }
+
+  delete(name: SettingName): void {
+    this.#metadata.run(db.deleteFrom('settings').where('name', '=', name));
+  }
+
+  get lastRecovery(): RecoveryAttempt | undefined {
+    const value = this.get('last-recovery');
+    return value === undefined ? undefined : (JSON.parse(value) as RecoveryAttempt);
+  }
+
+  noteRecovery(kind: RecoveryAttempt['kind'], error: string | undefined): void {
+    const atMs = Date.now();
+    const passedAtMs = error === undefined ? atMs : this.lastRecovery?.passedAtMs;
+    this.set('last-recovery', JSON.stringify({ kind, atMs, error, passedAtMs } satisfies RecoveryAttempt));
+  }
+
+  /** The last one that was complete. */
+  get manualBackup(): ManualBackup | undefined {
+    const value = this.get('manual-backup');
+    return value === undefined ? undefined : (JSON.parse(value) as ManualBackup);
+  }
+
+  set manualBackup(backup: ManualBackup) {
+    this.set('manual-backup', JSON.stringify(backup));
   }
 
   async next(above: number): Promise<number> {

@@ -42,6 +42,6 @@ export function chooseBackups(
     ...stored,
     isPaused: stored.objectStoreUrl !== objectStoreUrl,
     hasBackups: () => read()!.hasBackups,
-    noteBackup: () => write({ ...stored, hasBackups: true }),
+    noteBackup: () => write({ ...read()!, hasBackups: true }),
   };
 }

@@ -29,6 +29,7 @@ export interface BackupsOptions {
   /** Absent if this process lacks the platform's keys. */
   readonly encrypted?: BackupStoreOptions;
   readonly strataVersion: string;
+  readonly onComplete?: (directory: string, startedAtMs: number) => void;
   readonly log?: Logger;
 }
 
@@ -133,6 +134,7 @@ export class Backups implements BackupAdmin {
         log?.warn({ err: error }, 'could not clean up an older backup');
         this.cleanupFailure = `could not delete older backups: ${toStrataError(error).message}`;
       });
+      this.#options.onComplete?.(target.path, file.startedAtMs);
       log?.info({ directory: target.path, ...content, ...run.progress }, 'backup completed');
     } catch (error) {
       const failure = explainDiskFull(error, target.path);

@@ -52,6 +52,11 @@ export class ScheduledBackups implements BackupMonitor {
     });
   }
 
+  /** `lastMs` is when the last complete backup began. It is 0 or undefined if none is known. */
+  get status(): { readonly location: string; readonly lastMs: number | undefined } {
+    return { location: this.#schedule.location, lastMs: this.#lastMs };
+  }
+
   examine(): Finding[] {
     const { location, intervalMs, isPaused } = this.#schedule;
     const found = (problem: string, next: string) => [{ about: 'backups', problem, next_step: next, is_mended: false }];

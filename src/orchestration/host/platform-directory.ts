@@ -19,6 +19,8 @@
  *   pageserver/     the pageserver's data
  *   safekeeper-N/   each safekeeper's data
  *   object-store/   every branch's history, unless it is stored elsewhere (orchestration/storage/object-store.ts)
+ *   object-store.moving/  objects on their way to a new store (platform/store/store-move.ts)
+ *   drill/          the temporary platform of a scheduled drill (orchestration/admin/drills.ts)
  *   own-wal/        marks the computes that may have commits that no safekeeper has yet (compute/wal/own-wal.ts)
  *   computes/       one cache directory per endpoint (may be elsewhere, see `computesDir`)
  *   strata-shim-*   the page shim (may be elsewhere, see `libraryDirs`)
@@ -87,7 +89,7 @@ const OWN_ENTRIES = [
     'recovery-key*',
   ],
   ...['pageserver', 'safekeeper-[0-9]*', 'object-store', 'own-wal', 'computes', 'imports', 'reserve', 'strata-*.so'],
-  'strata-launcher-*',
+  ...['strata-launcher-*', 'object-store.moving', 'drill'],
 ];
 
 /** Opens the data directory, creating any missing parts. Throws `bad-request` if it cannot be used. */

@@ -65,11 +65,7 @@ export async function chooseObjectStore(
   const recorded = settings.get('object-store-url');
   const chosen = given === undefined ? (recorded ?? DEFAULT) : absoluteLocation(given);
   const url = chosen === DEFAULT ? join(dataDirectory, 'object-store') : chosen;
-  const foundId = await openObjectStore(url, { retry: START_RETRY })
-    .then((store) => readIdentity(store, url))
-    .catch((error: unknown) => {
-      throw explained(url, error);
-    });
+  const foundId = await storeIdAt(url);
   const id = settings.get('object-store-id');
   if (foundId !== undefined && foundId !== id) {
     const next = 'choose another bucket, prefix or directory with --object-store';
@@ -180,13 +176,18 @@ export async function assertUnusedObjectStore(url: string, recover: string): Pro
   );
 }
 
-/** Throws unless the store that this cluster host reaches at `url` has the identity `id`. */
-export async function verifyObjectStore(url: string, id: string): Promise<void> {
-  const foundId = await openObjectStore(url, { retry: START_RETRY })
+/** Returns undefined if the store has no identity. */
+export function storeIdAt(url: string): Promise<string | undefined> {
+  return openObjectStore(url, { retry: START_RETRY })
     .then((store) => readIdentity(store, url))
     .catch((error: unknown) => {
       throw explained(url, error);
     });
+}
+
+/** Throws unless the store that this cluster host reaches at `url` has the identity `id`. */
+export async function verifyObjectStore(url: string, id: string): Promise<void> {
+  const foundId = await storeIdAt(url);
   if (foundId === id) return;
   const what = foundId === undefined ? 'is empty' : 'belongs to another platform';
   throw new StrataError(

@@ -19,6 +19,8 @@ import { HEARTBEAT_INTERVAL_MS, replacedAtMs, restoreClaims, writeHeartbeat } fr
 export interface OwnershipOptions {
   readonly url: string;
   readonly access?: StoreAccess;
+  /** The store at `url`, opened without an epoch and a key. By default, the watch opens it. */
+  readonly store?: ObjectStore;
   readonly metadata: Metadata;
   /** A cluster keeps working while its control plane is stopped, and while the store is unreachable. */
   readonly isCluster?: boolean;
@@ -40,7 +42,7 @@ export async function watchOwnership(options: OwnershipOptions, cleanup: Cleanup
     return undefined;
   }
   // The heartbeat is not encrypted, because a recovery reads it before it has a key.
-  const store = await openObjectStore(url, { access: { overlayDirectory: access.overlayDirectory } });
+  const store = options.store ?? (await openObjectStore(url));
   const watch = new OwnershipWatch(options, store, access.ownerEpoch);
   await watch.start();
   cleanup.add(() => watch.close());

@@ -70,6 +70,31 @@ export class PlatformKeys {
     return keysOf(this.#ensure(encryptsData).master);
   }
 
+  /** Throws `conflict` unless `startEncrypting` can work. It needs every valid recovery key. */
+  assertCanEncrypt(): void {
+    const stored = this.#read();
+    if (stored === undefined || stored.master.encryptsData) return;
+    if (stored.valid.length > 1)
+      throw new StrataError('conflict', 'the recovery key is being changed: run "strata recovery-key confirm" first');
+    if (this.#idInFile() === currentId(stored)) return;
+    const next = 'copy your saved key to that file until the move has ended';
+    throw new StrataError('conflict', `${this.file} does not hold the current recovery key: ${next}`);
+  }
+
+  /** Returns what `dataKey` will be after `startEncrypting`. */
+  futureDataKey(): string {
+    return keysOf({ ...this.#ensure().master, encryptsData: true }).dataKey!;
+  }
+
+  /** For a move to an encrypted store. The master key and the recovery key stay, so earlier backups still open. */
+  startEncrypting(): void {
+    this.assertCanEncrypt();
+    const stored = this.#ensure();
+    if (stored.master.encryptsData) return;
+    const master = { ...stored.master, encryptsData: true };
+    this.#write({ ...stored, master, valid: [wrapMaster(master, readRecoveryKey(this.file))] });
+  }
+
   /** Takes the keys from the store's keyring if the metadata is a copy from before they existed. */
   async adopt(store: ObjectStore): Promise<void> {
     if (this.#read() !== undefined) return;

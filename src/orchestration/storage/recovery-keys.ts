@@ -63,6 +63,11 @@ export class RecoveryKeys implements RecoveryKeyAdmin {
     this.#timer = setTimeout(() => void this.publish(), this.#failure === undefined ? CHECK_MS : RETRY_MS).unref();
   }
 
+  async publishOrThrow(): Promise<void> {
+    await this.publish();
+    if (this.#failure !== undefined) throw new StrataError('unavailable', this.#failure);
+  }
+
   advice(): string[] {
     const reminder =
       'a recovery needs the recovery key: save the output of "strata recovery-key show" on another machine, ' +

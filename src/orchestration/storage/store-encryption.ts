@@ -1,6 +1,7 @@
 /**
  * Decides whether an object store is encrypted. A store is encrypted from its first object on, so existing data enters
- * it through a backup. By default, a new store is encrypted unless it is inside the data directory, beside its key.
+ * it through a backup or a move. By default, a new store is encrypted unless it is inside the data directory, beside
+ * its key.
  */
 import { join } from 'node:path';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';

@@ -6,12 +6,28 @@ import type { Storage } from '../../api/control.ts';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import type { Logger } from '../../base/log.ts';
 import { within } from '../../base/time-limit.ts';
+import { IS_STORED, storedOwnerOf } from '../../control/metadata/conditions.ts';
 import type { Metadata } from '../../control/metadata/metadata.ts';
 import { db } from '../../control/metadata/query.ts';
 
 const CONCURRENCY = 16;
 /** After this time, the start continues beside the remaining elections. */
 const WAIT_MS = 5_000;
+
+/** Makes the safekeepers learn the last commits of every branch. Call it before continuous upload is turned on. */
+export async function findAllCommits(metadata: Metadata, storage: Storage, signal: AbortSignal): Promise<void> {
+  const stored = db
+    .selectFrom('branches')
+    .innerJoin('projects', 'projects.id', 'branches.project_id')
+    .select(['projects.tenant_id', 'branches.timeline_id'])
+    .where(IS_STORED);
+  await forEachLimited(metadata.all(stored), CONCURRENCY, async (row) => {
+    signal.throwIfAborted();
+    await storage.trackUpload?.({ tenantId: row.tenant_id, timelineId: row.timeline_id }).catch((error: unknown) => {
+      if (metadata.has(storedOwnerOf(row.timeline_id))) throw error;
+    });
+  });
+}
 
 /** Call it before the control plane marks the endpoints that were running as idle. */
 export async function uploadCrashedCommits(

@@ -7,6 +7,7 @@ import type { ProcessConfigs, ProcessRole } from '../../api/process-config.ts';
 import type { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { type SharedCpu } from '../../base/process/cpu-affinity.ts';
+import type { StorePlace } from '../../base/store-access.ts';
 import type { Issuer } from '../../base/trust/issuer.ts';
 import { keepFresh } from '../../base/trust/renewal.ts';
 import { ChildService, type ChildServiceOptions } from './child-service.ts';
@@ -43,6 +44,7 @@ const NODE_FLAGS: Readonly<Record<ProcessRole, readonly string[]>> = {
 export class ChildRoles {
   readonly #options: ChildRolesOptions;
   readonly #starts: Promise<ChildService>[] = [];
+  readonly #storageStarts: Promise<ChildService>[] = [];
   readonly #started: ChildService[] = [];
 
   constructor(options: ChildRolesOptions) {
@@ -62,7 +64,13 @@ export class ChildRoles {
   ): Promise<ChildService> {
     const starting = this.#start(role, config, child);
     this.#starts.push(starting);
+    if (role !== 'proxy') this.#storageStarts.push(starting);
     return starting;
+  }
+
+  /** Resolves when all storage services follow `place`, including those that are still starting. */
+  async followStore(place: StorePlace): Promise<void> {
+    await Promise.all(this.#storageStarts.map(async (each) => (await each.catch(() => undefined))?.followStore(place)));
   }
 
   /** Stops all services in parallel. A process that is still starting is stopped as soon as it is ready. */

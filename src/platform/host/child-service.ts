@@ -14,7 +14,8 @@ import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { openLogFile } from '../../base/log-file.ts';
 import type { Metric } from '../../base/metrics.ts';
-import { ALIVE, ASKED, CREDENTIALS, FAILED, METRICS, PING, STOP } from '../../base/process/service-process.ts';
+import { ALIVE, ASKED, CREDENTIALS, FAILED, METRICS, PING, STOP, STORE } from '../../base/process/service-process.ts';
+import type { StorePlace } from '../../base/store-access.ts';
 import { startTimeLimit } from '../../base/time-limit.ts';
 import type { Credentials } from '../../base/trust/credentials.ts';
 import { withoutPgVariables } from '../../postgres/pg-variables.ts';
@@ -73,6 +74,10 @@ export class ChildService {
   /** Callbacks of the pending metrics requests. */
   readonly #askers = new Set<(metrics: readonly Metric[]) => void>();
 
+  /** Callbacks of the places that the running process has not confirmed, by their numbers. */
+  readonly #unconfirmed = new Map<number, () => void>();
+  #placeCount = 0;
+
   private constructor(options: ChildServiceOptions) {
     this.#options = options;
   }
@@ -124,6 +129,16 @@ export class ChildService {
   /** Sends new credentials to the running process, if any. The next process gets its credentials from `config`. */
   renew(credentials: Credentials): void {
     this.#child?.stdin?.write(`${CREDENTIALS} ${JSON.stringify(credentials)}\n`);
+  }
+
+  /** Resolves when the running process follows `place`, or has exited. The next gets its place from `config`. */
+  async followStore(place: StorePlace): Promise<void> {
+    const child = this.#child;
+    if (child?.pid === undefined || child.exitCode !== null || child.signalCode !== null) return;
+    const id = ++this.#placeCount;
+    child.stdin?.write(`${STORE} ${JSON.stringify([id, place])}\n`);
+    await new Promise<void>((resolve) => this.#unconfirmed.set(id, resolve));
+    this.#unconfirmed.delete(id);
   }
 
   /** Returns the service's metrics, or undefined if it does not respond in time. */
@@ -181,6 +196,7 @@ export class ChildService {
       child.once('exit', (code, signal) => resolve(signal === null ? `exit code ${code}` : `signal ${signal}`));
       child.once('error', (error) => resolve(error.message));
     });
+    void exited.then(() => this.#unconfirmed.forEach((confirm) => confirm()));
     child.stdin?.on('error', () => {});
     // Standard input stays open: EOF tells the service that the supervisor is gone.
     child.stdin?.write(`${JSON.stringify(config())}\n`);
@@ -198,6 +214,7 @@ export class ChildService {
       new Promise<void>((resolve) => {
         lines.on('line', (line) => {
           if (line.startsWith('{')) resolve();
+          else if (line.startsWith(STORE)) this.#unconfirmed.get(Number(line.slice(STORE.length)))?.();
           else if (line.startsWith(FAILED)) failure = JSON.parse(line.slice(FAILED.length)) as string;
         });
       }),

@@ -43,7 +43,7 @@ async function attempt(
   const { progress, signal } = request;
   const cleanup = new Cleanup();
   try {
-    const places = createDirectories(cleanup);
+    const places = createDirectories(request.directory, cleanup);
     const recovered = await recoverDirectory({ ...request, ...places, acceptsTakeover: true, acceptsDamage: true });
     const { data_directory: _directory, owner_epoch: _epoch, ...report } = recovered;
     const missing = await findMissingLayers(request, places.overlayDirectory);
@@ -72,8 +72,9 @@ async function attempt(
 
 type Places = Readonly<Record<'root' | 'dataDirectory' | 'overlayDirectory', string>>;
 
-function createDirectories(cleanup: Cleanup): Places {
-  const root = realpathSync(mkdtempSync(join(tmpdir(), 'strata-drill-')));
+function createDirectories(given: string | undefined, cleanup: Cleanup): Places {
+  if (given !== undefined) mkdirSync(given);
+  const root = realpathSync(given ?? mkdtempSync(join(tmpdir(), 'strata-drill-')));
   const [dataDirectory, overlayDirectory] = [join(root, 'data'), join(root, 'overlay')];
   cleanup.add(() => {
     for (const path of [runDirectoryOf(dataDirectory), root]) rmSync(path, { recursive: true, force: true });

@@ -20,7 +20,7 @@ export function isolate(dataDirectory: string): Set<string> {
       metadata.run(db.updateTable('masked_branches').set({ refresh_seconds: null }));
       // The endpoints that never suspend would all start at once.
       metadata.run(db.updateTable('endpoints').set({ suspend_timeout_seconds: 0 }));
-      metadata.run(db.deleteFrom('settings').where('name', '=', 'backup-schedule'));
+      metadata.run(db.deleteFrom('settings').where('name', 'in', ['backup-schedule', 'drill-schedule']));
       removePreloadedLibraries(metadata);
     });
     return new Set(unready.map(({ id }) => id));

@@ -9,10 +9,10 @@ import { readIndexes } from '../indexes.ts';
 
 /** Returns a message for each layer that is missing or has the wrong size. */
 export async function findMissingLayers(
-  { objectStore, recoveryKey }: DrillRequest,
+  { objectStore, recoveryKey, keys }: DrillRequest,
   overlayDirectory: string,
 ): Promise<string[]> {
-  const { dataKey } = await openKeyring(await openObjectStore(objectStore), recoveryKey);
+  const { dataKey } = keys ?? (await openKeyring(await openObjectStore(objectStore), recoveryKey!));
   const store = await openObjectStore(objectStore, { access: { dataKey, overlayDirectory } });
   const missing = new Map(layersOf((await readIndexes(store)).live).map(({ name, sizeBytes }) => [name, sizeBytes]));
   for await (const { name, sizeBytes } of listAll(store, LAYERS_PREFIX)) {

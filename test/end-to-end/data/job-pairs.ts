@@ -139,7 +139,9 @@ async function importDump(on: SharedBranch, name: string): Promise<Response> {
 }
 
 /** The two kinds without an entry create a project, so no other job can have their branch. */
-export const STARTERS: Readonly<Record<Exclude<JobKind, 'create_timeline' | 'directory_import'>, Starter>> = {
+export const STARTERS: Readonly<
+  Record<Exclude<JobKind, 'create_timeline' | 'directory_import' | 'store_move'>, Starter>
+> = {
   create_branch: { prepare: creates({}) },
   delete_timeline: { prepare: (on) => () => on.platform.api('DELETE', `${on.path}?hard_delete=true`) },
   start_compute: { prepare: async (on) => on.post(`${await on.endpointPath()}/restart`) },

@@ -160,7 +160,10 @@ async function endpointTrial(s: Stage, action: 'start' | 'suspend'): Promise<Tri
 const snapshot = (s: Stage) => s.onBranch('POST', `snapshot?name=${s.other}`, {});
 const restoreSnapshot = async (s: Stage) => s.api('POST', `${await s.find('snapshots')}/restore`, { name: s.other });
 
-export const SCENARIOS: Readonly<Record<JobKind, Scenario>> = {
+/** A platform can move its store only once, so recovery/store-move.test.ts interrupts that job. */
+type RepeatableKind = Exclude<JobKind, 'store_move'>;
+
+export const SCENARIOS: Readonly<Record<RepeatableKind, Scenario>> = {
   create_timeline: {
     doneFrom: 'start',
     prepare: (s) => ({

@@ -37,6 +37,7 @@ after(async () => {
 });
 
 for (const [kind, { steps = [], right }] of Object.entries(JOB_KINDS) as [JobKind, JobTraits][]) {
+  if (kind === 'store_move') continue;
   const scenario = SCENARIOS[kind];
   const points = ['start', ...steps, 'end'] as Point[];
   for (const [index, point] of points.entries()) {

@@ -7,6 +7,7 @@ import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';
 import type { OperationRow } from '../../metadata/metadata.ts';
+import { Settings } from '../../metadata/settings.ts';
 import { pageOf } from '../../routes/answers.ts';
 import { NO_PROJECT } from '../operations.ts';
 
@@ -119,6 +120,8 @@ function registerClientJobs({ serve, control }: ApiScope, show: (id: string, acc
   serve('POST /operations/:operation/end', ({ params: { operation: id }, body, access }) => {
     clientOf(id, access);
     end(id, body.error);
+    const { kind, created_at: startedAtMs } = metadata.byId('operations', id)!;
+    if (kind === 'backup' && body.error === undefined) new Settings(metadata).manualBackup = { startedAtMs };
     return { operation: show(id, access) };
   });
 }
