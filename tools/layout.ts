@@ -124,6 +124,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   cluster: ['.', 'host', 'roles', 'kubernetes', 'tools', 'backups', 'agents', 'pageservers', 'safekeepers', 'link'],
   compute: [
     '.',
+    'rebuild',
     'tuning',
     'relay',
     'wal',
@@ -161,7 +162,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
     ...['commits', 'diff', 'upgrade', 'history', 'projects', 'branches'],
     ...['scaling', 'endpoints', 'quotas', 'admission', 'usage', 'audit', 'access', 'core', 'metadata'],
   ],
-  follow: ['check', 'logical', 'physical', 'source'],
+  follow: ['check', 'late-writes', 'logical', 'physical', 'source'],
   library: ['.', 'broker', 'environment'],
   masks: ['reference', 'suggest', 'check', '.', 'rows', 'schema', 'plan', 'core', 'values'],
   merge: [

@@ -175,7 +175,7 @@ async function cutoverPauseMs({ source, platform, method }: Setting, followed: F
   const cutover = fetch(`http://127.0.0.1:${platform.httpPort}/api/v2/projects/${followed.id}/follow/cutover`, {
     method: 'POST',
     headers: { authorization: `Bearer ${platform.apiKey}`, 'content-type': 'application/json', 'x-request-id': id },
-    body: JSON.stringify({ checksums: false }),
+    body: JSON.stringify({ checksums: false, accept_connected_writers: true, watch_seconds: 0 }),
   }).finally(() => (state.hasEnded = true));
   for (let step: string | undefined; step !== STOP_THE_APPLICATION && !state.hasEnded; await sleep(SAMPLE_MS)) {
     await client.query(WRITE);

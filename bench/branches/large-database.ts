@@ -73,8 +73,8 @@ class Run {
     await source.start({ wal_level: 'logical', max_wal_senders: '10' });
     const project = await this.#step(`first copy, ${method}`, () => startFollowing({ source, platform, method }));
     await this.#step('cutover without checksums, to the first row', async () => {
-      const body = { checksums: false };
-      await request(platform, 'POST /projects/:project/follow/cutover', { project: project.id, body });
+      const [body, accepted] = [{ checksums: false, watch_seconds: 0 }, { accept_connected_writers: true }];
+      await request(platform, 'POST /projects/:project/follow/cutover', { project: project.id, body, accepted });
       await platform.psql(FIRST_ROW, await project.connectionString(method));
     });
     const buffers = await platform.psql('SHOW shared_buffers', await project.connectionString(method));

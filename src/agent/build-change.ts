@@ -8,13 +8,11 @@ import { listed } from '../api/settings/upgrade-notes.ts';
 import { StrataError } from '../base/errors.ts';
 import { withAdminSession } from '../compute/admin/admin-sessions.ts';
 import { ADMIN_DATABASE, type AdminAddress } from '../compute/admin/admin.ts';
+import { rebuildIn } from '../compute/rebuild/outdated-indexes.ts';
+import { returnIfFound, runAsOwner } from '../compute/rebuild/owner-checks.ts';
 import { DECLARED_LZ4 } from '../follow/physical/lz4.ts';
 import { USED_COLLATIONS, type UsedCollation } from '../follow/source/collations.ts';
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
-import { checkCollatedRows, hasCollation } from './collated-rows.ts';
-import { returnIfFound, runAsOwner, searchPathOf } from './owner-checks.ts';
-
-const DEFAULT_COLLATION = 100;
 
 const DATABASES = `SELECT datname AS name, datallowconn AS "isOpen", datlocprovider = 'i' AS "usesIcu"
   FROM pg_database WHERE datconnlimit <> -2 ORDER BY 1`;
@@ -43,54 +41,12 @@ const COMMON_VALUES = 'SELECT count(*) FROM pg_statistic_ext_data, pg_mcv_list_i
 const C_FUNCTIONS = `SELECT p.oid, probin AS library FROM pg_proc AS p JOIN pg_language AS l ON l.oid = prolang
   WHERE lanname = 'c' AND p.oid >= ${FIRST_NORMAL_OID} ORDER BY 2, 1`;
 
-/** $1 is true if the ICU library has changed. pg_upgrade records new versions without rebuilding anything. */
-const CHANGED_COLLATIONS = `
-  SELECT oid::int8::text AS oid FROM (
-    SELECT oid, collprovider AS provider, collversion AS stored, pg_collation_actual_version(oid) AS actual
-      FROM pg_collation WHERE collprovider IN ('c', 'i')
-    UNION ALL SELECT ${DEFAULT_COLLATION}, datlocprovider, datcollversion, pg_database_collation_actual_version(oid)
-      FROM pg_database WHERE datname = current_database()) AS c
-  WHERE actual IS NOT NULL AND (stored IS DISTINCT FROM actual OR (provider = 'i' AND $1))`;
-
-/**
- * $1 has the changed collations. indcollation omits those of expressions, of predicates, of the functions that they
- * call, and of values inside rows, ranges and jsonb. $2 is true if B-tree indexes on bpchar must be rebuilt.
- * $3 is true if the build loses LZ4. An index compresses long entries by itself, and keeps those of deleted rows.
- */
-const OUTDATED_INDEXES = `
-  WITH used AS (SELECT ${DEFAULT_COLLATION} = ANY ($1::oid[]) OR EXISTS (
-    SELECT FROM pg_attribute WHERE attcollation = ANY ($1) UNION ALL
-    SELECT FROM pg_range WHERE rngcollation = ANY ($1)) AS "isUsed")
-  SELECT indexrelid::regclass::text AS name, indrelid >= ${FIRST_NORMAL_OID} AS "isUsers",
-    relowner::regrole::text AS owner
-  FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid JOIN pg_am AS am ON am.oid = relam, used
-  WHERE relkind = 'i' AND relpersistence <> 't' AND (($3 AND indisready
-    AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attlen = -1)
-    AND (indrelid >= ${FIRST_NORMAL_OID} OR pg_relation_size(c.oid) > current_setting('block_size')::int)
-  ) OR (indisvalid AND indrelid >= ${FIRST_NORMAL_OID} AND (
-    indcollation::oid[] && $1
-    OR ${hasCollation('concat(indexprs, indpred)')}
-    OR (cardinality($1) > 0 AND EXISTS (SELECT FROM pg_depend
-      WHERE classid = c.tableoid AND objid = c.oid AND refclassid = 'pg_proc'::regclass))
-    OR ("isUsed" AND EXISTS (SELECT FROM pg_attribute JOIN pg_type AS t ON t.oid = atttypid WHERE attrelid = c.oid
-      AND (t.oid IN ('jsonb'::regtype, 'jsonb[]'::regtype) OR (t.oid >= ${FIRST_NORMAL_OID} AND typtype <> 'e'
-        AND (typtype <> 'b' OR typcategory = 'A')))))
-    OR ($2 AND amname = 'btree' AND indnatts = indnkeyatts
-      AND EXISTS (SELECT FROM pg_opclass WHERE oid = ANY (indclass) AND opcintype = 'bpchar'::regtype)))))
-  ORDER BY 1`;
-
 interface Compressible {
   readonly name: string;
   readonly methods: string;
   readonly reads: string | null;
   readonly owner: string;
   readonly hasExpressions: boolean;
-}
-
-interface OutdatedIndex {
-  readonly name: string;
-  readonly isUsers: boolean;
-  readonly owner: string;
 }
 
 interface Database {
@@ -125,7 +81,10 @@ export async function rebuildIndexes(address: AdminAddress, differences: BuildDi
         client.query(`ALTER DATABASE ${escapeIdentifier(name)} ALLOW_CONNECTIONS ${isAllowed}`),
       );
     if (!isOpen) await allow(true);
-    notes.push(...(await withAdminSession(address, name, (client) => rebuildIn(client, name, differences))));
+    await withAdminSession(address, name, async (client) => {
+      notes.push(...(await rebuildIn(client, name, differences)));
+      await client.query(`SELECT pg_import_system_collations('pg_catalog')`);
+    });
     if (!isOpen) await allow(false);
   }
   return notes;
@@ -203,38 +162,4 @@ async function findUnloadable(client: Client): Promise<string[]> {
     });
   }
   return [...failures.values()].filter((failure) => failure !== undefined);
-}
-
-async function rebuildIn(client: Client, database: string, differences: BuildDifferences): Promise<string[]> {
-  const { changesIcu, changesBpchar, losesLz4 } = differences;
-  const changed = (await client.query<{ oid: string }>(CHANGED_COLLATIONS, [changesIcu])).rows.map(({ oid }) => oid);
-  const { rows: indexes } = await client.query<OutdatedIndex>(OUTDATED_INDEXES, [changed, changesBpchar, losesLz4]);
-  for (const { name, owner } of indexes) {
-    await client.query(`SELECT set_config('search_path', $1, false)`, [await searchPathOf(client, owner)]);
-    await client.query(`REINDEX INDEX ${name}`).catch((error: unknown) => {
-      if (!(error instanceof DatabaseError)) throw error;
-      throw new StrataError(
-        'conflict',
-        `could not rebuild index ${name} in database ${database} on the new build (${error.message}): ` +
-          'correct its rows or drop it, and try again',
-      );
-    });
-    await client.query('RESET search_path');
-  }
-  await client.query(
-    `UPDATE pg_collation SET collversion = pg_collation_actual_version(oid)
-      WHERE oid = ANY ($1::oid[]) AND oid <> ${DEFAULT_COLLATION}`,
-    [changed],
-  );
-  // ALTER DATABASE … REFRESH COLLATION VERSION rejects a change from no version. template0 must keep none.
-  if (changed.includes(String(DEFAULT_COLLATION)) && database !== 'template0') {
-    await client.query(`UPDATE pg_database SET datcollversion = pg_database_collation_actual_version(oid)
-      WHERE datname = current_database()`);
-  }
-  await client.query(`SELECT pg_import_system_collations('pg_catalog')`);
-  const names = indexes.filter(({ isUsers }) => isUsers).map(({ name }) => name);
-  return [
-    ...(names.length > 0 ? [`rebuilt in database ${database}: ${listed(names)}`] : []),
-    ...(await checkCollatedRows(client, database, changed)),
-  ];
 }

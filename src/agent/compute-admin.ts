@@ -8,7 +8,7 @@ import type {
 } from '../api/agent.ts';
 import type { CatalogChange, CatalogSpec, ClusterCatalog } from '../api/control.ts';
 import type { DescribedTable } from '../api/v2/diffs.ts';
-import type { SummarizeCopy } from '../api/follow/follower.ts';
+import type { ReadCopyRows, SummarizeCopy } from '../api/follow/follower.ts';
 import type { ConditionResult, RowLookup, RowResult } from '../api/history/past-queries.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import type { Extension } from '../api/settings/extensions.ts';
@@ -29,6 +29,7 @@ import type { UnixUser } from '../compute/process/installation.ts';
 import { allowedLibraryFiles, preloadLibrariesOf } from '../compute/admin/preload-libraries.ts';
 import { analyzeMissing, finishUpgrade, readUpgradeInventory } from '../compute/admin/major-upgrade.ts';
 import type { Installations } from '../compute/process/installations.ts';
+import { readRowsAt } from '../follow/physical/located-rows.ts';
 import { summarizeTables } from '../follow/physical/table-summaries.ts';
 import { toPgVersion } from '../postgres/version.ts';
 import { findBuildObstacles, rebuildIndexes } from './build-change.ts';
@@ -141,6 +142,11 @@ export class LocalComputeAdmin implements ComputeAdmin {
   async summarizeTables(id: string, ...[database, ...request]: Parameters<SummarizeCopy>): ReturnType<SummarizeCopy> {
     const { adminAddress } = this.#computes.requireWriter(id);
     return withAdminSession(adminAddress, database, (client) => summarizeTables(client, ...request));
+  }
+
+  async readRowsAt(id: string, ...[database, ...request]: Parameters<ReadCopyRows>): ReturnType<ReadCopyRows> {
+    const { adminAddress } = this.#computes.requireWriter(id);
+    return withAdminSession(adminAddress, database, (client) => readRowsAt(client, ...request));
   }
 
   moveSequences(endpointId: string, steps: number): Promise<void> {

@@ -5,7 +5,7 @@
  * Every method may reject with a StrataError. Calls for one endpoint are serialized, and calls for different endpoints
  * may overlap.
  */
-import type { Follower, SummarizeCopy } from './follow/follower.ts';
+import type { Follower, ReadCopyRows, SummarizeCopy } from './follow/follower.ts';
 import type {
   ActivitySample,
   CatalogChange,
@@ -188,6 +188,8 @@ export interface ComputeAdmin extends ScriptRunner, PastQueries {
   applyGrants(endpointId: string, database: string, grants: readonly ImportedGrant[]): Promise<boolean[]>;
   /** Counts the rows of tables in a running primary, for a cutover (follow/physical/table-summaries.ts). */
   summarizeTables(endpointId: string, ...request: Parameters<SummarizeCopy>): ReturnType<SummarizeCopy>;
+  /** Reads the rows that a physically followed source has deleted after the cutover. */
+  readRowsAt(endpointId: string, ...request: Parameters<ReadCopyRows>): ReturnType<ReadCopyRows>;
   /**
    * Advances all sequences of a running compute, so that they do not generate the same values as another branch's. The
    * distance is `steps` times 100,000 or 1,000,000 values (postgres/sequence-steps.ts).

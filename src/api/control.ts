@@ -419,6 +419,8 @@ export interface ComputeSpec {
   readonly leavesFollow?: FollowMethod;
   /** Set if the table of logical following stays, because masking or the history reads it. */
   readonly keepsFollowState?: true;
+  /** Set if a followed source has created pg_stat_statements, in the databases and the schema of its choice. */
+  readonly hasStatementStatistics?: true;
   /** The lowest epoch of transaction IDs in which the primary of a logical copy may run. */
   readonly xidEpochMin?: number;
   /**

@@ -264,7 +264,7 @@ export class Compute extends BaseCompute {
         compute.#startCatalog = await times.lap('catalog', applying);
       }
       await leaving;
-      if (spec.preloadLibraries?.includes(STATEMENT_STATISTICS) && spec.isCopyTarget === undefined) {
+      if (spec.preloadLibraries?.includes(STATEMENT_STATISTICS) && !spec.isCopyTarget && !spec.hasStatementStatistics) {
         await times.lap(
           'extensions',
           createStatementStatistics((database) => compute.openSession(database), log),

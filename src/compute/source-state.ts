@@ -7,6 +7,7 @@ import { quoteName, settingStatement } from '../postgres/sql-text.ts';
 import { ADMIN_ROLE, type Settings } from './process/settings.ts';
 import { ADMIN_DATABASE } from './admin/admin.ts';
 import type { AdoptOptions } from './admin/adoption.ts';
+import { rebuildForCollations } from './rebuild/outdated-indexes.ts';
 
 /** The platform's own queries rely on the defaults of these. */
 const KEPT_FOR_PLATFORM = /_timeout$|style$|^(?:extra_float_digits|bytea_output|standard_conforming_strings)$/;
@@ -23,7 +24,7 @@ const SET_SEQUENCE = `SELECT setval(seqrelid, (last + seqincrement * least($4, d
   WHERE seqrelid = $1`;
 
 export function sourceSteps(
-  { settings = {}, sequences = [], accessAtCutover }: SourceState,
+  { settings = {}, sequences = [], accessAtCutover, rebuildsIndexes }: SourceState,
   owner: string,
   isCopy: boolean,
 ): Pick<AdoptOptions, 'configure' | 'configureDatabase'> {
@@ -38,6 +39,7 @@ export function sourceSteps(
       // Only a database that has an extension knows who may change its settings.
       await allow(client, custom);
       for (const each of sequences) if (each.database === database) await restoreSequence(client, each, isCopy);
+      return rebuildsIndexes ? rebuildForCollations(client, database) : [];
     },
     configure: async (client) => {
       if (accessAtCutover !== undefined && !isCopy) {

@@ -42,7 +42,7 @@ import { ProductionPriority } from './production-priority.ts';
 import { every, ScheduledJobs } from './scheduled-jobs.ts';
 import { recoverJobs } from './job-recovery.ts';
 import { providePassword } from './branches/new-passwords.ts';
-import { Catalog } from './endpoints/catalog.ts';
+import { applicationRoleOf, Catalog } from './endpoints/catalog.ts';
 import { branchIdForClient, endpointForClient } from './endpoints/client-endpoint.ts';
 import { type ConnectionParts, connectionUri, ownPlace } from './endpoints/connection-uri.ts';
 import { replicaOf } from './endpoints/replicas.ts';
@@ -467,8 +467,9 @@ export class Control implements WakeService, WalKeys {
         `branch ${branch.name} of project ${project.id} has no endpoint or no database`,
       );
     }
-    await providePassword(this, branch, database.login_role);
-    return this.connectionUri(endpoint, database.login_role, database.name);
+    const role = applicationRoleOf(database) ?? database.login_role;
+    await providePassword(this, branch, role);
+    return this.connectionUri(endpoint, role, database.name);
   }
 
   /**

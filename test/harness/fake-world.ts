@@ -510,6 +510,8 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
     return [];
   }
 
+  async readRowsAt(): Promise<undefined> {}
+
   async tables(): Promise<DescribedTable[]> {
     return [];
   }

@@ -77,6 +77,11 @@ StrataFollowInterrupted:
   for: 10m
   severity: warning
   summary: A branch cannot follow its source, or a slot is left in a source. Run "strata doctor".
+StrataWritesAfterCutover:
+  expr: strata_follow_late_writes{{ $own }} > 0
+  for: 1m
+  severity: critical
+  summary: A source was written after the cutover. Run "strata follow late-writes".
 StrataNoSparePods:
   expr: strata_spare_pods{{ $own }} == 0
   for: 5m

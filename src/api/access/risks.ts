@@ -13,11 +13,15 @@ export interface RiskKind {
 }
 
 export const RISKS = {
+  accept_connected_writers: {
+    help: 'cut over without waiting for sessions of the source, whose later writes are lost',
+  },
   accept_exposed: { help: 'let the masked branch show real values of this column, table or option', argument: 'name' },
   accept_included: { help: 'copy this table, which was excluded under another name or parent', argument: 'table' },
   accept_known_passwords: { help: "keep production's passwords, although the user or key can still use them" },
   accept_lockout: { help: 'continue although other users or keys lose the access that they are using' },
   accept_loss: { help: 'continue although the operation loses what its preview or its error names' },
+  accept_mixed_moments: { help: 'copy a followed branch although some data is from another moment of its source' },
   accept_new_passwords: { help: 'replace passwords of this branch that applications can be using', argument: 'id' },
   accept_notes: { help: 'cut over although the branch lacks what the notes of its status name' },
   accept_open_rows: { help: 'let developers and project keys read the rows' },

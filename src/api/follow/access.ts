@@ -26,6 +26,12 @@ const CLOCK_MARGIN_MS = 60_000;
 
 const list = (query: string): string => `(SELECT coalesce(json_agg(q), '[]') FROM (${query}) AS q)`;
 
+/** An expression for `Access.readOnly`. */
+export const READ_ONLY_SETTINGS = list(`SELECT pg_get_userbyid(nullif(setrole, 0)) AS role, datname AS database,
+    config ~* '${IS_READ_ONLY.source}' AS "isOn"
+  FROM pg_db_role_setting LEFT JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) AS config
+  WHERE config ~* '^${READ_ONLY}=' ORDER BY 1, 2`);
+
 /** An expression of the type `Access`. Any role can evaluate it, in any database. */
 export const ACCESS = `json_build_object(
   'logins', ARRAY(SELECT rolname FROM pg_roles WHERE rolcanlogin ORDER BY 1),
@@ -35,10 +41,7 @@ export const ACCESS = `json_build_object(
       ARRAY(SELECT coalesce(pg_get_userbyid(nullif(grantee, 0)), 'public')
         FROM aclexplode(coalesce(datacl, acldefault('d', datdba))) WHERE privilege_type = 'CONNECT') AS grantees
     FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1`)},
-  'readOnly', ${list(`SELECT pg_get_userbyid(nullif(setrole, 0)) AS role, datname AS database,
-      config ~* '${IS_READ_ONLY.source}' AS "isOn"
-    FROM pg_db_role_setting LEFT JOIN pg_database d ON d.oid = setdatabase, unnest(setconfig) AS config
-    WHERE config ~* '^${READ_ONLY}=' ORDER BY 1, 2`)})`;
+  'readOnly', ${READ_ONLY_SETTINGS})`;
 
 export function isExpired(validUntil: string): boolean {
   return validUntil === '-infinity' || Date.parse(validUntil) < Date.now() + CLOCK_MARGIN_MS;

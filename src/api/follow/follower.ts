@@ -149,6 +149,13 @@ export interface CutoverOptions {
   readonly comparesChecksums: boolean;
   /** How long to wait for the application to stop writing. */
   readonly timeoutMs: number;
+  /**
+   * Called while the source is quiet, with the time since its last write, until it resolves to true. It pauses before
+   * it resolves to false. The engine asks again at the end, and then verifies that nothing was written meanwhile.
+   */
+  readonly mayFinish?: (silentMs: number) => Promise<boolean>;
+  /** Logical method only: for this long after a success, the engine neither applies nor confirms a change. */
+  readonly holdMs?: number;
   /** Physical method only: gets the notes that are known before the application stops, and throws to reject them. */
   readonly checkNotes?: (notes: readonly string[]) => void;
   /** Physical method only: runs `use` on a hidden branch at `lsn`, because the followed branch has no compute. */
@@ -167,7 +174,23 @@ export interface TableSummary {
 
 export type SummarizeCopy = (database: string, tables: readonly TableName[]) => Promise<readonly TableSummary[]>;
 
+/** The rows of a relation, by their ctid, with the transaction that wrote each. */
+export interface LocatedRows {
+  readonly table: string;
+  /** False for an index, a TOAST table, a materialized view, a catalog and a table of an extension. */
+  readonly isUsers: boolean;
+  readonly rows: Readonly<Record<string, { readonly xid: number; readonly row: Record<string, string | null> }>>;
+}
+
+export type ReadCopyRows = (
+  database: string,
+  file: number,
+  locations: readonly string[],
+) => Promise<LocatedRows | undefined>;
+
 export interface CutoverResult {
+  /** The branch has every commit of the source up to this LSN, at which no writing transaction was open. */
+  readonly verifiedLsn: Lsn;
   /** The number of tables that were compared. */
   readonly tableCount: number;
   readonly notes: readonly string[];

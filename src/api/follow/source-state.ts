@@ -17,6 +17,15 @@ export interface SourceState {
   readonly sequences?: readonly SequenceValue[];
   /** The access when the last cutover began. */
   readonly accessAtCutover?: Access;
+  /** Set if the indexes must be rebuilt whose collations have another version here. */
+  readonly rebuildsIndexes?: true;
+}
+
+/** The column `follows.application`. */
+export interface SourceApplication {
+  /** By the name of a database in the branch: the roles that use it under row-level security. */
+  readonly roles: Readonly<Record<string, readonly string[]>>;
+  readonly hasStatementStatistics: boolean;
 }
 
 /** A period of the branch's timeline in which a message of `FollowProgress.deviations` applied. */

@@ -40,8 +40,8 @@ const NEED_PRELOADING = [
 
 /**
  * Returns the libraries to preload for a copy of a database with these extensions. `preloaded` is the source's
- * `shared_preload_libraries`, which not every role can read. pg_stat_statements is left to the user, because preloading
- * it creates the extension in a schema of Strata's choice.
+ * `shared_preload_libraries`, which not every role can read. It omits pg_stat_statements, because preloading that
+ * before the copy would create the extension in a schema of Strata's choice.
  */
 export function librariesFor(extensions: readonly string[], preloaded?: string | null): string[] {
   const names = new Set([...NEED_PRELOADING, ...libraryNames(preloaded)]);

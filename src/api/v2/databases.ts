@@ -1,21 +1,29 @@
 /** The databases of a branch. */
 import type { Static } from 'typebox';
-import { list, object, record } from './json-schema.ts';
+import { described, list, object, record } from './json-schema.ts';
 import { operations } from './operations.ts';
 import { identifier, shortText } from './request-values.ts';
 import type { RouteTable } from './route.ts';
 import { count, text, time } from './values.ts';
 
-export const database = record({
-  id: count,
-  branch_id: text,
-  name: text,
-  owner_name: text,
-  /** The role that connection strings for this database use by default. Not in Neon's API. */
-  login_role: text,
-  created_at: time,
-  updated_at: time,
-});
+export const database = record(
+  {
+    id: count,
+    branch_id: text,
+    name: text,
+    owner_name: text,
+    /** The role that connection strings for this database use by default. Not in Neon's API. */
+    login_role: text,
+    created_at: time,
+    updated_at: time,
+  },
+  {
+    application_roles: described(
+      list(text),
+      'If a followed source uses row-level security in this database: the login roles to which it applies',
+    ),
+  },
+);
 export type Database = Static<typeof database>;
 
 const databaseList = record({ databases: list(database) });

@@ -1,5 +1,6 @@
 /** Describes followed branches for commands. Names and errors come from the source, so they are escaped. */
 import type { Follow, Leftover } from '../../api/v2/follow/follows.ts';
+import { describeWatch } from '../../api/v2/follow/late-writes.ts';
 import { unlessNotFound } from '../../base/cli-error.ts';
 import { formatBytes, formatDuration } from '../../base/format.ts';
 import type { PlatformClient } from './platform.ts';
@@ -17,6 +18,7 @@ export function followSummary(follow: Follow): string {
   const behind = lag === undefined ? undefined : lag < 1 ? `${Math.round(lag * 1000)} ms` : formatDuration(lag * 1000);
   const parts = [
     [state, copied, behind && `${behind} behind`].filter(Boolean).join(', '),
+    follow.watch !== undefined && describeWatch(follow.watch),
     retained !== undefined && `the source keeps ${formatBytes(retained)} of WAL`,
     error !== undefined && (state === 'stopped' ? error : `retrying after: ${error}`),
     state === 'stopped' && `run "strata follow copy ${follow.project_id}" for a new copy`,

@@ -3,6 +3,12 @@ import { readFile } from 'node:fs/promises';
 import { text as readAll } from 'node:stream/consumers';
 import { Command } from 'commander';
 import type { Follow } from '../../api/v2/follow/follows.ts';
+import {
+  describeLateWrite,
+  describeWatch,
+  WATCH_SECONDS_DEFAULT,
+  WATCH_SECONDS_MAX,
+} from '../../api/v2/follow/late-writes.ts';
 import { parseRolePasswords } from '../../api/v2/follow/role-passwords.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatCount, formatFields, quoteForShell } from '../../base/format.ts';
@@ -32,6 +38,8 @@ interface JobsOptions extends CommonOptions {
   readonly jobs?: number;
 }
 
+const LATE_WRITES = 'GET /projects/:project/follow/late_writes';
+const LATE_WRITES_SHOWN = 20;
 const PROJECT_HELP = 'name or ID of the project (default: the only project that follows a source)';
 
 export function followCommand(context: CliContext, exit: (code: number) => void): Command {
@@ -42,7 +50,8 @@ export function followCommand(context: CliContext, exit: (code: number) => void)
     .addCommand(statusCommand(context))
     .addCommand(withRisks(updateCommand(context), 'accept_unlimited_wal'))
     .addCommand(withRisks(copyCommand(context), 'accept_included', 'accept_unlimited_wal'))
-    .addCommand(withRisks(cutoverCommand(context), 'accept_notes'))
+    .addCommand(withRisks(cutoverCommand(context), 'accept_connected_writers', 'accept_notes'))
+    .addCommand(lateWritesCommand(context))
     .addCommand(stopCommand(context))
     .addCommand(forgetCommand(context))
     .addHelpText('after', helpText({ notes, examples: START_EXAMPLES }));
@@ -52,7 +61,8 @@ function stopCommand(context: CliContext): Command {
   const notes = `
 Drops the slot in the source. The branch keeps what it has received, and becomes
 writable. Nothing is verified: to move a database, use "strata follow cutover".
-During the first copy, the project is deleted.`;
+During the first copy, the project is deleted. After a cutover, the command ends
+the watch for later writes, and its warnings.`;
   const help = { notes, examples: ['strata follow stop prod'] };
   return platformCommand('stop', 'stop following a source, and make the branch writable', help)
     .argument('[project]', PROJECT_HELP)
@@ -63,11 +73,15 @@ During the first copy, the project is deleted.`;
       const question = printable(`Stop following ${source} in project ${name}? This cannot be undone.`);
       if (!options.yes) await confirm(question, [name, project], terminalAsk(), 'changed');
       const result = await api.request('DELETE /projects/:project/follow', { project });
-      const outcome = result.is_project_deleted
-        ? `cancelled the first copy, and deleted project ${name}`
-        : result.follow.state === 'ended'
-          ? `branch ${branch} no longer follows its source, and is writable`
-          : `cancelled the copy; branch ${branch} cannot be used until "strata follow copy" has completed one`;
+      const { watch } = result.follow;
+      const outcome =
+        watch !== undefined
+          ? printable(`Strata no longer watches ${source}; ${describeWatch(watch)}`)
+          : result.is_project_deleted
+            ? `cancelled the first copy, and deleted project ${name}`
+            : result.follow.state === 'ended'
+              ? `branch ${branch} no longer follows its source, and is writable`
+              : `cancelled the copy; branch ${branch} cannot be used until "strata follow copy" has completed one`;
       show(context, options, result, () => [outcome, ...leftoverLines(result.left_in_source)].join('\n'));
     });
 }
@@ -78,7 +92,10 @@ function statusCommand(context: CliContext): Command {
     .action(async (wanted: string | undefined, options: CommonOptions) => {
       const { api } = openPlatform(context, options);
       const follows = wanted === undefined ? await listFollows(api) : [await findFollow(api, wanted)];
-      const text = () => follows.map((each) => statusText(each)).join('\n\n');
+      const texts = await Promise.all(
+        follows.map(async (each) => [statusText(each), ...(await firstLateWrites(api, each))].join('\n')),
+      );
+      const text = () => texts.join('\n\n');
       show(context, options, wanted === undefined ? follows : follows[0], () => text() || 'no branch follows a source');
     });
 }
@@ -127,10 +144,12 @@ replaces all previous exclusions.`;
 function cutoverCommand(context: CliContext): Command {
   const notes = `
 The command compares every table while the application runs, and then tells you
-to stop the application. Once the source is quiet, it applies and compares the
-rest, and makes the branch writable. If a table differs, the command names it,
-and the branch keeps following. The physical method compares the tables only
-after the application has stopped.
+to stop the application. It waits until no session that can write is left, and
+until the source is read-only or has had no writes for over a minute. It then
+applies and compares the rest, and makes the branch writable. If a table differs,
+the command names it, and the branch keeps following. The physical method
+compares the tables only after the application has stopped.
+Afterwards, Strata keeps reading the slot, and reports any later write.
 Notes say what the branch lacks. They are printed first, and you must accept them
 at the prompt or with --accept-notes; --yes does not.
 The command prints a connection string for each login role. With --passwords,
@@ -138,6 +157,7 @@ the roles keep their present passwords.`;
   type Options = ConfirmedOptions & {
     readonly checksums: boolean;
     readonly timeout?: number;
+    readonly watch?: number;
     readonly acceptNotes?: true;
     readonly passwords?: string;
   };
@@ -145,7 +165,16 @@ the roles keep their present passwords.`;
   return platformCommand('cutover', 'verify the branch against its source, and make it writable', help)
     .argument('[project]', PROJECT_HELP)
     .option('--no-checksums', 'compare only row counts, or nothing with the physical method')
-    .option('--timeout <seconds>', 'how long to wait for writes to stop (default: 300)', wholeNumber(1, 86_400))
+    .option(
+      '--timeout <seconds>',
+      'how long to wait for writes and sessions to end (default: 300)',
+      wholeNumber(1, 86_400),
+    )
+    .option(
+      '--watch <seconds>',
+      `how long to look for later writes; 0 drops the slot at once (default: ${WATCH_SECONDS_DEFAULT})`,
+      wholeNumber(0, WATCH_SECONDS_MAX),
+    )
     .option('--passwords <file>', 'file with one role=password on each line; - reads standard input')
     .option('--yes', 'do not ask for confirmation')
     .action(async (wanted: string | undefined, options: Options) => {
@@ -159,13 +188,20 @@ the roles keep their present passwords.`;
       for (const note of accepted.accept_notes) context.printError(printable(`note: ${note}`));
       const question = printable(`Cut over from ${source} to project ${name}? Later writes there will not arrive.`);
       if (!options.yes) await confirm(question, [name, project], terminalAsk(), 'changed');
-      const body = { checksums: options.checksums, timeout_seconds: options.timeout, passwords };
+      const body = {
+        checksums: options.checksums,
+        timeout_seconds: options.timeout,
+        watch_seconds: options.watch,
+        passwords,
+      };
       const result = await api.request('POST /projects/:project/follow/cutover', { project, body, accepted });
       const compared = options.checksums ? 'row counts and checksums' : 'row counts';
       const verified =
         follow.method === 'physical' && !options.checksums
           ? "the source's WAL has arrived in full, and no table was compared"
           : `the ${compared} of ${formatCount(result.table_count, 'table')} match`;
+      const { watch } = result.follow;
+      const watching = watch === undefined ? [] : `${describeWatch(watch)}; "strata follow status" shows later writes`;
       show(context, options, result, () =>
         [
           `${verified}; branch ${branch} is writable`,
@@ -173,9 +209,44 @@ the roles keep their present passwords.`;
           `to show one again, run: strata connection-string --project ${quoteForShell(name)} --role NAME`,
           ...result.warnings.map((warning) => printable(`warning: ${warning}`)),
           ...leftoverLines(result.left_in_source),
+          ...[watching].flat().map(printable),
         ].join('\n'),
       );
+      if (!watch?.late_write_count) return;
+      for (const line of await firstLateWrites(api, result.follow)) context.printError(line);
+      throw new CliError(`branch ${branch} is writable, but the source was written meanwhile: stop its application`);
     });
+}
+
+function lateWritesCommand(context: CliContext): Command {
+  const notes = `
+After a cutover, Strata reads the source's slot for an hour by default. The
+branch lacks these writes, and Strata does not apply them.`;
+  const help = { notes, examples: ['strata follow late-writes prod'] };
+  return platformCommand('late-writes', 'list the rows that the source has written after the cutover', help)
+    .argument('[project]', PROJECT_HELP)
+    .action(async (wanted: string | undefined, options: CommonOptions) => {
+      const { api } = openPlatform(context, options);
+      const { project_id: project, project_name: name } = await findFollow(api, wanted);
+      const { follow, late_writes: writes } = await api.request(LATE_WRITES, { project });
+      const { watch } = follow;
+      if (watch === undefined) throw new CliError(`project ${name} has no cutover whose source was watched`);
+      const omitted = watch.late_write_count - writes.length;
+      const lines = [describeWatch(watch), ...writes.map(describeLateWrite)];
+      if (omitted > 0) lines.push(`${omitted} more were only counted: read them in the source`);
+      show(context, options, { watch, late_writes: writes }, () => lines.map(printable).join('\n'));
+    });
+}
+
+/** Only admins get the rows. */
+async function firstLateWrites(api: PlatformClient, { project_id: project, watch }: Follow): Promise<string[]> {
+  if (!watch?.late_write_count) return [];
+  const { late_writes: writes } = await api.request(LATE_WRITES, { project }).catch((error: unknown) => {
+    if (error instanceof CliError && error.code === 'FORBIDDEN') return { late_writes: [] };
+    throw error;
+  });
+  const lines = writes.slice(0, LATE_WRITES_SHOWN).map((write) => printable(`  ${describeLateWrite(write)}`));
+  return [...lines, `to list the writes that the branch lacks, run: strata follow late-writes ${project}`];
 }
 
 function forgetCommand(context: CliContext): Command {
@@ -209,7 +280,9 @@ async function findFollow(api: PlatformClient, wanted: string | undefined): Prom
     const { id } = await findProject(api, wanted);
     return (await api.request('GET /projects/:project/follow', { project: id })).follow;
   }
-  const follows = await listFollows(api);
+  const all = await listFollows(api);
+  const active = all.filter(({ state }) => state !== 'ended');
+  const follows = active.length > 0 ? active : all;
   if (follows.length === 1) return follows[0]!;
   if (follows.length === 0) throw new CliError('no branch follows a source', 1, { code: 'NOT_FOUND' });
   throw new CliError(`several projects follow a source; name one: ${follows.map((f) => f.project_name).join(', ')}`, 2);

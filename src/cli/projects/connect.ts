@@ -6,6 +6,7 @@ import { verifiedUri } from '../../api/client/verified-uri.ts';
 import { requiringPast } from '../../api/access/login-names.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
+import type { Database } from '../../api/v2/databases.ts';
 import {
   type CliContext,
   type ProjectOptions,
@@ -17,6 +18,7 @@ import {
 import { POINT_IN_TIME_OPTIONS } from '../../api/settings/read-only-settings.ts';
 import { withBranchAt } from '../client/branch-at.ts';
 import { findBranch, listEndpoints } from '../client/entities.ts';
+import { printable } from '../client/follow-text.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { CERTIFICATE_HINT, isCertificateError, sslModeOptions } from '../../base/net/ssl-mode.ts';
 import type { CliEnvironment } from '../client/platform.ts';
@@ -69,10 +71,11 @@ export function connectionStringCommand(context: CliContext): Command {
     // the startup options. At an endpoint's own address, the proxy would not read those options, which TLS encrypts. It
     // would connect the client to the branch's current state instead.
     const scope = await openProject(context, options);
+    const target = await findTarget(scope, wanted, { ...options, chooseRole: onlyApplicationRole });
     const sharedHost = async (): Promise<string> =>
-      scope.file === undefined ? new URL(await connectionUri(scope, wanted, options)).hostname : LOOPBACK;
+      scope.file === undefined ? new URL(await uriOf(scope, target, options)).hostname : LOOPBACK;
     const host = options.host ?? (point === undefined ? undefined : await sharedHost());
-    const present = await connectionUri(scope, wanted, { ...options, host });
+    const present = await uriOf(scope, target, { ...options, host });
     // Avoid spaces in the value, because a space separates Postgres startup options.
     const value = encodeURIComponent(point?.value.replace(' ', 'T') ?? '');
     const plain =
@@ -137,7 +140,7 @@ export function withTarget(command: Command): Command {
 export async function connectionUri(
   scope: ProjectScope,
   wanted: string | undefined,
-  options: Pick<ConnectOptions, 'role' | 'database' | 'host' | 'pooled' | 'shared'> & Pick<DriverOptions, 'driver'>,
+  options: TargetOptions & Pick<ConnectOptions, 'host' | 'pooled' | 'shared'> & Pick<DriverOptions, 'driver'>,
 ): Promise<string> {
   return uriOf(scope, await findTarget(scope, wanted, options), options);
 }
@@ -165,11 +168,20 @@ interface Target {
   readonly roleName: string;
 }
 
-async function findTarget(
-  scope: ProjectScope,
-  wanted: string | undefined,
-  options: Pick<ConnectOptions, 'role' | 'database'>,
-): Promise<Target> {
+interface TargetOptions extends Pick<ConnectOptions, 'role' | 'database'> {
+  /** Replaces the database's default role, which is meant for administration. */
+  readonly chooseRole?: (database: Database) => string | undefined;
+}
+
+/** A printed string must not bypass the row-level security on which the application of a followed source relies. */
+function onlyApplicationRole({ name, login_role: owner, application_roles: roles }: Database): string | undefined {
+  if (roles === undefined || roles.length === 1) return roles?.[0];
+  const choices = roles.length === 0 ? '' : ` (${roles.join(', ')})`;
+  const problem = `database ${name} uses row-level security, which the role ${owner} bypasses`;
+  throw new CliError(printable(`${problem}: specify the application's role with --role${choices}`), 2);
+}
+
+async function findTarget(scope: ProjectScope, wanted: string | undefined, options: TargetOptions): Promise<Target> {
   const { api, project } = scope;
   const [endpoint] = wanted?.startsWith('ep-') ? await listEndpoints(api, project, wanted) : [];
   const branch = await findBranch(api, project, endpoint?.branch_id ?? wanted);
@@ -180,12 +192,12 @@ export async function targetIn(
   { api }: ProjectScope,
   branch: Branch,
   endpointId: string | undefined,
-  options: Pick<ConnectOptions, 'role' | 'database'>,
+  options: TargetOptions,
 ): Promise<Target> {
   const { databases } = await api.request('GET /projects/:project/branches/:branch/databases', branchParams(branch));
   const known = databases.find((each) => each.name === options.database) ?? databases[0];
   const databaseName = options.database ?? known?.name;
-  const roleName = options.role ?? known?.login_role;
+  const roleName = options.role ?? (known && (options.chooseRole?.(known) ?? known.login_role));
   if (databaseName === undefined || roleName === undefined) {
     throw new CliError(`branch ${branch.name} has no database: specify --database and --role`);
   }

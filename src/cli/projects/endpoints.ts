@@ -93,7 +93,8 @@ function createCommand(context: CliContext): Command {
           endpoint: { branch_id: branch.id, type: options.readOnly ? 'read_only' : 'read_write', ...options.cu },
         },
       });
-      const uri = await tableUri(context, api, options, await connectionUri(scope, endpoint.id, {}));
+      const plain = await connectionUri(scope, endpoint.id, { chooseRole: (each) => each.application_roles?.[0] });
+      const uri = await tableUri(context, api, options, plain);
       show(context, options, { ...endpoint, connection_uri: uri }, () =>
         formatFields([
           ['endpoint', endpoint.id],

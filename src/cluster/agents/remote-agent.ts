@@ -147,6 +147,7 @@ function remoteAdmin({ link, table }: RemoteAgentOptions): ComputeAdmin {
     appliedCommits: async (id, database) => at(id).appliedCommits(id, database),
     applyGrants: async (id, ...request) => at(id).applyGrants(id, ...request),
     summarizeTables: async (id, ...request) => at(id).summarizeTables(id, ...request),
+    readRowsAt: async (id, ...request) => at(id).readRowsAt(id, ...request),
     moveSequences: async (id, steps) => at(id).moveSequences(id, steps),
     roleLogin: async (id, user, database) => at(id).roleLogin(id, user, database),
     hotPages: async (id) => at(id).hotPages(id),

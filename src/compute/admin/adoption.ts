@@ -188,8 +188,8 @@ export interface AdoptOptions {
    * (source-ties.ts). A client is waiting for the adoption, so checks that only add notes to the report are skipped.
    */
   readonly isCopy?: boolean;
-  /** Runs in each database, when its objects have their owners. */
-  readonly configureDatabase?: (client: Client, name: string) => Promise<void>;
+  /** Runs in each database, when its objects have their owners. Returns notes. */
+  readonly configureDatabase?: (client: Client, name: string) => Promise<string[]>;
   /** Runs when the owner has its privileges, before the adoption is marked as complete. Returns notes. */
   readonly configure?: (client: Client) => Promise<string[]>;
 }
@@ -419,8 +419,7 @@ async function adoptDatabases(
     if (isCopy) await cutDatabaseTies(session, prepared?.get(name) ?? []);
     const found = await adoptDatabase(session, ready, isCopy);
     await shareOwnerDefaults(session, options.owner.name, (await ready).heir);
-    await options.configureDatabase?.(session, name);
-    return found;
+    return [...found, ...((await options.configureDatabase?.(session, name)) ?? [])];
   };
   const notes = new Map(databases.map(({ name }) => [name, [] as string[]]));
   await forEachLimited(databases, DATABASES_AT_ONCE, async (database) => {

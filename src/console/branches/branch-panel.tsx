@@ -18,6 +18,7 @@ import { useShards } from '../parts/sharding.ts';
 import type { Importing } from '../projects/import-database.tsx';
 import { BRANCH_ACTIONS, type BranchAction } from './branch-actions.tsx';
 import { BranchEndpoints } from './branch-endpoints.tsx';
+import { CutoverWatch } from './cutover-watch.tsx';
 import { useFollowEnding } from './follow-ending.tsx';
 import { FollowStatus } from './follow-status.tsx';
 import { LsnField } from './lsn-field.tsx';
@@ -73,6 +74,7 @@ export function BranchPanel({ project, branch, branches, endpoints, momentMs, on
       )}
       <PointInTime {...common} {...{ momentMs, onMoment }} />
       {branch.follow_method !== undefined && <FollowStatus projectId={project.id} />}
+      {branch.follow_method === undefined && branch.default && <CutoverWatch projectId={project.id} />}
       <Details {...common} shardCount={shardCount} />
       {endpoints !== undefined && <BranchEndpoints {...{ project, branch, endpoints }} isSharded={shardCount > 0} />}
       <Upkeep {...common} importing={importing} />

@@ -105,8 +105,8 @@ function CutoverDialog({ follow, onEnded, onClose }: EndingProps) {
   return (
     <Dialog title={`Cut over to ${name}`} verb="Cut over" isCancellable onConfirm={cutOver} {...{ command, onClose }}>
       <p>
-        Stop the application when this dialog asks you to. The branch then becomes writable, and later writes to{' '}
-        {source} will not arrive.
+        Stop the application when this dialog asks you to. The branch becomes writable once no session can write to{' '}
+        {source}. Later writes there will not arrive, and Strata reports them for an hour.
       </p>
       <label class="check">
         <input type="checkbox" checked={checksums} onChange={() => setChecksums(!checksums)} /> Compare the{' '}

@@ -22,8 +22,11 @@ export function ConnectPanel({ project, branchId, endpoints }: ConnectPanelProps
   const [isPooled, setIsPooled] = useState(false);
   const [isShown, setIsShown] = useState(false);
   const [databaseName, chooseDatabase] = useState<string>();
-  const { databases, database, isSharded, uri, error } = useBranchDatabase(project, branchId, {
+  const [roleName, chooseRole] = useState<string>();
+  const { databases, database, role, isSharded, uri, error } = useBranchDatabase(project, branchId, {
     databaseName,
+    chooseRole: ({ login_role: owner, application_roles: roles = [] }) =>
+      [...roles, owner].find((each) => each === roleName) ?? roles[0],
     isPooled,
     endpointId,
   });
@@ -57,6 +60,17 @@ export function ConnectPanel({ project, branchId, endpoints }: ConnectPanelProps
             value={database?.name ?? ''}
             options={databases.map(({ name }) => [name, name] as const)}
             onChange={chooseDatabase}
+          />
+        )}
+        {database?.application_roles !== undefined && (
+          <Choice
+            label="Role"
+            value={role}
+            options={[
+              ...database.application_roles.map((each) => [each, each] as const),
+              [database.login_role, `${database.login_role} (bypasses row-level security)`],
+            ]}
+            onChange={chooseRole}
           />
         )}
         <label class="check">

@@ -6,6 +6,7 @@ import type { Project } from '../../api/v2/projects.ts';
 import { formatCount } from '../../base/format.ts';
 import { useAccess } from '../access.ts';
 import { api } from '../api.ts';
+import { CutoverWatch } from '../branches/cutover-watch.tsx';
 import { describeFollowState, useFollow } from '../branches/follow-status.tsx';
 import { formatDuration, formatMoment } from '../format.ts';
 import { useBlockers } from '../parts/blockers.tsx';
@@ -37,6 +38,7 @@ export function Health({ project, branches }: { readonly project: Project; reado
           </li>
         ))}
       </ul>
+      <CutoverWatch projectId={project.id} />
       <RunningJobs matches={(job) => job.project_id === project.id} />
     </section>
   );

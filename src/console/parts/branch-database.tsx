@@ -30,6 +30,8 @@ export interface BranchDatabase {
 interface BranchDatabaseOptions {
   /** The database to select. Defaults to the branch's first one. */
   readonly databaseName?: string | undefined;
+  /** Replaces the database's default role. */
+  readonly chooseRole?: (database: Database) => string | undefined;
   readonly isPooled?: boolean;
   readonly endpointId?: string | undefined;
   /** If set, only a branch on which the caller may perform this action is selected. */
@@ -66,7 +68,7 @@ export function useBranchDatabase(
   const shards = useShards(project.id, branch?.id);
   const shardedDatabase = shards.data?.database;
   const isSharded = database !== undefined && database.name === shardedDatabase;
-  const role = database?.login_role ?? database?.owner_name ?? '';
+  const role = (database && options.chooseRole?.(database)) ?? database?.login_role ?? database?.owner_name ?? '';
   const connection = useApi(
     'GET /projects/:project/connection_uri',
     database === undefined || !mayConnect

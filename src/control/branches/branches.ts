@@ -65,6 +65,7 @@ import { updateProjectVersion } from '../metadata/branch-versions.ts';
 import { uncopiedError } from '../metadata/follows.ts';
 import { TemporaryBranches } from './temporary-branches.ts';
 import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
+import { requireOneMoment } from './source-moments.ts';
 
 export interface BranchCreateOptions extends BranchCreateRequest {
   readonly annotation?: Readonly<Record<string, string>>;
@@ -264,6 +265,7 @@ export class Branches {
     const isCatalogSeen = this.#catalog.isRead(this.get(project.id, asked.id));
     const at = { lsn: options.parent_lsn, timestamp: options.parent_timestamp };
     const point = await findPoint(asked, at);
+    if (temporary === undefined && options.isCopy !== true) requireOneMoment(this.#context, point);
     if (options.disjoint_sequences === true && point.cut !== undefined)
       requireAllowed(metadata, point.keeper, 'disjoint_sequences');
     const parent = this.#parentFor(asked, point.branch);

@@ -4,7 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDiscarded } from '../../postgres/auth/passwords.ts';
-import { lacksPassword, type NewRole, prepareRole } from '../endpoints/catalog.ts';
+import { applicationRoleOf, lacksPassword, type NewRole, prepareRole } from '../endpoints/catalog.ts';
 import { lastFollowOf } from '../metadata/follows.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import type { BranchParts } from './branch-parts.ts';
@@ -25,7 +25,9 @@ export async function providePassword(parts: BranchParts, branch: BranchRow, nam
  * project stores no passwords.
  */
 export function provideLoginPasswords(parts: BranchParts, branch: BranchRow): Promise<NewRole[]> {
-  const names = parts.catalog.databases(branch.id).map((database) => database.login_role);
+  const names = parts.catalog
+    .databases(branch.id)
+    .flatMap((each) => [each.login_role, applicationRoleOf(each) ?? []].flat());
   return provide(parts, branch, names);
 }
 

@@ -64,7 +64,9 @@ export function sourceRecordOf(
 export function sourceStateOf(context: ControlContext, branch: BranchRow): SourceState {
   const follow = followOfTimeline(context.metadata, rootTimelineOf(context.metadata, branch));
   const { accessHistory: _, ...state } = sourceRecordOf(context, follow);
-  return state;
+  // A copy with the purpose `follow` is read only by scans and by ctid.
+  const usesIndexes = follow !== undefined && !(branch.kind === 'temporary' && branch.holder === 'follow');
+  return { ...state, ...(usesIndexes && { rebuildsIndexes: true }) };
 }
 
 function rootTimelineOf(metadata: Metadata, branch: BranchRow): string {

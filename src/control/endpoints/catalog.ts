@@ -23,7 +23,7 @@ import { isWithdrawn, withdrawnRoles, withdrawPassword } from '../access/withdra
 import type { ControlContext } from '../core/context.ts';
 import { DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
 import { PasswordTrace } from '../core/password-trace.ts';
-import { lastFollowOf } from '../metadata/follows.ts';
+import { applicationOf, lastFollowOf } from '../metadata/follows.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
 import { Settings } from '../metadata/settings.ts';
 import type { BranchRow, DatabaseRow, RoleRow } from '../metadata/metadata.ts';
@@ -45,6 +45,16 @@ export interface ListedDatabase extends DatabaseRow {
    * logical method has copied, it stays the project's role, whichever role of the source owns the database.
    */
   readonly login_role: string;
+  /**
+   * Present for a copy of a followed database that relies on row-level security, which `login_role` would bypass. It
+   * has the login roles to which the policies apply, the likeliest first.
+   */
+  readonly application_roles?: readonly string[];
+}
+
+/** Returns the role of the connection string that an application gets, unless the user must choose one. */
+export function applicationRoleOf({ login_role: role, application_roles: roles }: ListedDatabase): string | undefined {
+  return roles === undefined ? role : roles[0];
 }
 
 /**
@@ -206,11 +216,19 @@ export class Catalog {
     // Without stored passwords, a generated password looks like one that was set with SQL.
     const others = () => (this.#storesPasswordsOf(branchId) ? replaced : logins);
     const known = named.length > 0 ? named : others();
+    const { metadata } = this.#context;
+    const application = applicationOf(metadata, metadata.byId('branches', branchId)?.project_id ?? '');
+    const secured = new Map(Object.entries(application?.roles ?? {}));
+    const mayLogIn = new Set(
+      secured.size === 0 ? [] : this.roles(branchId).flatMap((r) => (r.can_log_in ? r.name : [])),
+    );
     return rows.map((row, i) => {
+      const roles = secured.get(row.name)?.filter((name) => mayLogIn.has(name));
       const isCopied = i === 0 && row.owner_name !== DEFAULT_ROLE_NAME && this.#isLogicalCopy(branchId);
       const preferred = isCopied ? DEFAULT_ROLE_NAME : row.owner_name;
       const loginRole = (known.find(({ name }) => name === preferred) ?? known[0])?.name ?? row.owner_name;
-      return { ...row, owner_name: row.owner_name || loginRole, login_role: loginRole };
+      const owner = row.owner_name || loginRole;
+      return { ...row, owner_name: owner, login_role: loginRole, ...(roles && { application_roles: roles }) };
     });
   }
 

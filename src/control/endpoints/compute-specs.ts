@@ -21,7 +21,7 @@ import { pgSettingsOf, withStandbyMinimums } from './pg-settings.ts';
 import { replicaOf } from './replicas.ts';
 import type { ShardEndpoints } from './shard-endpoints.ts';
 import { isUnsettled } from '../metadata/managed-branches.ts';
-import { followOf, uncopiedError, lastFollowOf, methodLeftBy } from '../metadata/follows.ts';
+import { applicationOf, followOf, uncopiedError, lastFollowOf, methodLeftBy } from '../metadata/follows.ts';
 
 export class ComputeSpecs {
   readonly #context: ControlContext;
@@ -143,6 +143,7 @@ export class ComputeSpecs {
       ...(leavesFollow && { leavesFollow }),
       ...(leavesFollow && (isMaskSource || branch.holder === 'source_commits') && { keepsFollowState: true }),
       ...(xidEpochMin && { xidEpochMin }),
+      ...(applicationOf(metadata, project.id)?.hasStatementStatistics && { hasStatementStatistics: true }),
       ...(branch.ids_apart > branch.ids_ahead ? { sequenceSteps: branch.ids_apart - branch.ids_ahead } : {}),
       ...(isPastCopy(metadata, branch) ? { hasNoClients: true } : {}),
       ...(this.#beforeCommits.has(branch.id) ? { undoesJointCommits: true } : {}),

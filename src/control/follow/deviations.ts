@@ -1,12 +1,10 @@
-/** Records when a followed branch was not exactly one moment of its source, and warns the children of such moments. */
+/** Records when a followed branch was not exactly one moment of its source (branches/source-moments.ts). */
 import { isDeepStrictEqual } from 'node:util';
 import type { Deviation } from '../../api/follow/source-state.ts';
 import { Semaphore } from '../../base/concurrency/semaphore.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
-import { sourceRecordOf } from '../endpoints/adoption-notes.ts';
-import { followOfTimeline } from '../metadata/follows.ts';
-import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
+import type { FollowRow } from '../metadata/metadata.ts';
 import type { FollowRecords } from './follow-records.ts';
 
 /** Beyond this number, the oldest two periods of a message are joined. */
@@ -25,14 +23,6 @@ export function deviationRecorder(context: ControlContext, records: FollowRecord
       records.record(id, { deviations: continued(recorded(), messages, lsn) });
       last = messages;
     });
-}
-
-/** Returns the field of an API response for a branch that was just created or restored. */
-export function sourceWarnings(context: ControlContext, branch: BranchRow): { source_warnings?: string[] } {
-  const { deviations = [] } = sourceRecordOf(context, followOfTimeline(context.metadata, branch.ancestor_timeline_id));
-  const lsn = branch.ancestor_lsn;
-  const found = deviations.filter(({ afterLsn, endLsn = Infinity }) => afterLsn < lsn && lsn < endLsn);
-  return found.length === 0 ? {} : { source_warnings: found.map(({ message }) => message) };
 }
 
 function continued(known: readonly Deviation[], messages: readonly string[], lsn: Lsn): Deviation[] {

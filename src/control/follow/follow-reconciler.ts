@@ -1,6 +1,7 @@
 /**
  * Reconciles the running engines with the table `follows`. Each row that is not stopped gets a running engine. Each
- * stopped row *releases* its replication slot to leftover-slots.ts, which drops it.
+ * stopped row *releases* its replication slot to leftover-slots.ts, which drops it. After a cutover, late-writes.ts
+ * first reads that slot for a while.
  *
  * Requests only change rows, so a crash or failover at any point loses nothing: the next control plane reconciles.
  */
@@ -13,6 +14,7 @@ import type { FollowRow } from '../metadata/metadata.ts';
 import { lastFollowOf } from '../metadata/follows.ts';
 import type { FollowedSource, FollowRecords } from './follow-records.ts';
 import { type FollowParts, FollowRun } from './follow-run.ts';
+import { isWatched, LateWrites } from './late-writes.ts';
 import { describeLeftover, LeftoverSlots } from './leftover-slots.ts';
 import { SlotWatch } from './slot-watch.ts';
 
@@ -32,6 +34,7 @@ export interface SourceChange {
 
 export class FollowReconciler {
   readonly leftovers: LeftoverSlots;
+  readonly lateWrites: LateWrites;
   readonly #parts: FollowParts;
   readonly #records: FollowRecords;
   readonly #runs = new Map<string, FollowRun>();
@@ -50,6 +53,7 @@ export class FollowReconciler {
     this.#parts = parts;
     this.#records = records;
     this.leftovers = new LeftoverSlots(parts.context, records);
+    this.lateWrites = new LateWrites(parts, records, () => this.reconcile());
   }
 
   runOf(id: string): FollowRun | undefined {
@@ -70,6 +74,8 @@ export class FollowReconciler {
       if (this.#paused.has(id)) continue;
       if (row.stopped_at === null) {
         this.#start(row);
+      } else if (this.#isWatched(row)) {
+        this.#outsideRequests(() => this.lateWrites.start(id));
       } else if (row.released_at === null) {
         this.#release(row).catch((error: unknown) => log.error({ err: error }, 'could not release a source'));
       } else if (metadata.byId('projects', row.project_id) === undefined) {
@@ -87,6 +93,7 @@ export class FollowReconciler {
       .all()
       .filter((row) => row.project_id === projectId)
       .map((row) => this.#stopIfDeleted(row))
+      .filter((row) => !this.#isWatched(row))
       .filter((row) => row.stopped_at !== null && (row.released_at === null || this.#releases.has(row.id)));
     await Promise.all(rows.map((row) => this.#release(row)));
     this.reconcile();
@@ -151,8 +158,13 @@ export class FollowReconciler {
   async close(): Promise<void> {
     this.#isClosed = true;
     this.leftovers.close();
+    this.lateWrites.close();
     for (const watch of this.#watches.values()) watch.close();
     await Promise.all([...this.#runs.keys()].map((id) => this.stopRun(id)));
+  }
+
+  #isWatched(row: FollowRow): boolean {
+    return isWatched(row) && this.#records.branchOf(row) !== undefined;
   }
 
   #start(row: FollowRow): void {
@@ -211,6 +223,7 @@ export class FollowReconciler {
   }
 
   async #tryRelease({ id }: FollowRow): Promise<void> {
+    this.lateWrites.stop(id);
     await this.stopRun(id);
     if (this.#isClosed) return;
     const released = { released_at: this.#parts.context.now() };

@@ -52,6 +52,7 @@ export class FollowRecords {
       ...{ id, project_id: branch.project_id, branch_id: branch.id, timeline_id: branch.timeline_id, method },
       ...this.sourceColumns(id, source),
       ...{ exclusions: JSON.stringify(exclusions), copy_jobs: copyJobs, slot_server: null, sealed_settings: null },
+      ...{ application: null, watch: null, sealed_late_writes: null },
       ...{ copied_lsn: null, copied_at: null, stop_reason: null, stop_message: null },
       ...{ stopped_at: null, ended_at: null, released_at: null, failed_over_at: null, created_at: this.#context.now() },
     };

@@ -4,6 +4,7 @@
  * The logical engine writes through a temporary endpoint, which no client can reach. Clients get a hot standby.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import { isDeepStrictEqual } from 'node:util';
 import type { Job } from '../../api/jobs/job.ts';
 import {
   COPY_JOBS_DEFAULT,
@@ -16,15 +17,20 @@ import {
   type FollowProgress,
   type FollowSpec,
   type SourceConnection,
+  withBoundNames,
 } from '../../api/follow/follower.ts';
+import type { SourceApplication } from '../../api/follow/source-state.ts';
+import { STATEMENT_STATISTICS } from '../../api/settings/preload-libraries.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { formatBytes, formatProgress } from '../../base/format.ts';
-import type { Lsn } from '../../postgres/lsn.ts';
+import type { Inspection } from '../../follow/physical/contents.ts';
+import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
 import { readyFrom } from '../branches/branch-row.ts';
 import { DEFAULT_DATABASE_NAME, DEFAULT_ROLE_NAME, isClusterDatabase } from '../core/identifiers.ts';
 import type { PastBranches } from '../history/past-branches.ts';
-import type { FollowRow } from '../metadata/metadata.ts';
+import { applicationOf } from '../metadata/follows.ts';
+import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
 import type { DeletedProjects } from '../projects/deleted-projects.ts';
 import type { Projects } from '../projects/projects.ts';
 import { deviationRecorder } from './deviations.ts';
@@ -34,8 +40,10 @@ import { Retries } from './retries.ts';
 import { assertMayOpen, awaitUpload } from './slot-ownership.ts';
 import type { SlotWatch } from './slot-watch.ts';
 import { loadSourceCode } from './source-code.ts';
+import { addLibraries } from './source-libraries.ts';
 
 const EPOCH_CHECK_INTERVAL_MS = 600_000;
+const APPLICATION_INTERVAL_MS = 30_000;
 
 export interface FollowParts extends BranchParts {
   readonly projects: Projects;
@@ -68,6 +76,7 @@ export class FollowRun {
   /** The specification of the attempt in progress. */
   #spec: FollowSpec | undefined;
   #epochCheckedAtMs = 0;
+  #applicationReadAtMs = 0;
   /** True if the primary may be running in an earlier epoch of transaction IDs than the recorded one. */
   #needsRestart = false;
 
@@ -113,14 +122,38 @@ export class FollowRun {
   }
 
   /** Repeats the part of the physical check that concerns the source's contents, and updates `contentNotes`. */
-  async inspectContents(): Promise<readonly FollowFinding[]> {
+  async inspectContents(): Promise<Inspection> {
     const { context } = this.#parts;
     const { inspectContents } = await import('../../follow/physical/contents.ts');
     const { pg_version: major, pg_build: pgBuild } = context.metadata.byId('branches', this.#row.branch_id)!;
     const platform = platformFacts(context, pgBuild);
-    const { findings } = await inspectContents(this.#records.sourceOf(this.#row), major, platform);
-    this.contentNotes = findings.map(describeFinding);
-    return findings;
+    const inspection = await inspectContents(this.#records.sourceOf(this.#row), major, platform);
+    this.contentNotes = inspection.findings.map(describeFinding);
+    return inspection;
+  }
+
+  /** Updates the column `application`. Unless `isWhole`, it reads only the database of the connection string. */
+  async inspectApplication(isWhole: boolean): Promise<void> {
+    const { metadata, now } = this.#parts.context;
+    this.#applicationReadAtMs = now();
+    const { readApplication } = await loadSourceCode();
+    const { id, method, project_id: projectId } = this.#row;
+    const [source, exclusions] = [this.#records.sourceOf(this.#row), exclusionsOf(this.#records.find(id)!)];
+    const found = await readApplication(source, method, withBoundNames(exclusions), isWhole);
+    this.#stopping.signal.throwIfAborted();
+    const before = applicationOf(metadata, projectId);
+    const roles = new Map(Object.entries(isWhole ? {} : (before?.roles ?? {})));
+    for (const [dbname, facts] of found) roles.set(targetDatabase(method, { dbname }), facts.roles);
+    const isFound = [...found.values()].some((facts) => facts.hasStatementStatistics);
+    const application: SourceApplication = {
+      roles: Object.fromEntries([...roles].filter(([, names]) => names.length > 0)),
+      hasStatementStatistics: isFound || (!isWhole && before?.hasStatementStatistics === true),
+    };
+    if (isDeepStrictEqual(application, before)) return;
+    metadata.transaction(() => {
+      this.#records.update(id, { application: JSON.stringify(application) });
+      if (isFound && !before?.hasStatementStatistics) addLibraries(metadata, projectId, [STATEMENT_STATISTICS]);
+    });
   }
 
   get #engine(): Follower {
@@ -265,6 +298,10 @@ export class FollowRun {
     const isDue = this.#parts.context.now() - this.#epochCheckedAtMs > EPOCH_CHECK_INTERVAL_MS;
     // After a failure, the next check is still early enough.
     if (isDue && this.#spec?.method === 'logical') this.#checkXidEpoch(this.#spec.source).catch(() => {});
+    const ageMs = this.#parts.context.now() - this.#applicationReadAtMs;
+    if (progress.phase === 'following' && ageMs > APPLICATION_INTERVAL_MS && this.#spec !== undefined) {
+      this.inspectApplication(this.#records.find(this.#row.id)?.application === null).catch(() => {});
+    }
   }
 
   async #noteCopied(given: Lsn | undefined): Promise<void> {
@@ -274,6 +311,8 @@ export class FollowRun {
     // The first copy may have recreated the database. Refresh the metadata's list of the branch's roles and databases
     // now, because a new child branch inherits that list.
     await this.#parts.endpoints.catalogSync.look(branchId);
+    // No child can exist yet, and the first one must already get the application's role and libraries.
+    await this.inspectApplication(true);
     const lsn = given ?? (await storage.headLsn(timelineId));
     await this.#copy?.job.step('record');
     this.#stopping.signal.throwIfAborted();
@@ -296,6 +335,18 @@ export class FollowRun {
     if (message !== this.failure?.message) log.warn(details, 'could not follow a source; retrying');
     this.failure = { message, sinceMs: this.failure?.sinceMs ?? now() };
   }
+}
+
+/** Runs `use` with the endpoint of a hidden child of a physically followed branch, and then discards that child. */
+export function withCopyAt<T>(
+  { endpoints, pastBranches }: FollowParts,
+  { project_id: projectId, branch_id: branchId, timeline_id: timelineId }: FollowRow,
+  lsn: Lsn,
+  use: (endpointId: string) => Promise<T>,
+  purpose: 'follow' | 'read' = 'follow',
+): Promise<T> {
+  const read = (copy: BranchRow) => endpoints.lifecycle.withAwakeCompute(copy, ({ id }) => use(id));
+  return pastBranches.use(projectId, { branchId, timelineId, lsn: formatLsn(lsn), purpose }, read, () => false);
 }
 
 export function describeFinding({ message, fix }: FollowFinding): string {

@@ -1,6 +1,7 @@
 /** Describes follows for the API, `strata doctor` and the metrics. */
 import { COPY_JOBS_DEFAULT } from '../../api/follow/follower.ts';
 import type { Follow } from '../../api/v2/follow/follows.ts';
+import { describeWatch } from '../../api/v2/follow/late-writes.ts';
 import type { Finding } from '../../api/v2/monitoring.ts';
 import { formatBytes } from '../../base/format.ts';
 import { gauge, type Metric } from '../../base/metrics.ts';
@@ -12,6 +13,7 @@ import type { ControlContext } from '../core/context.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
 import type { FollowRow } from '../metadata/metadata.ts';
 import { exclusionNamesOf, type Follows } from './follows.ts';
+import { describeCutoverWatch } from './late-writes.ts';
 import { describeLeftover, leftoverAdvice } from './leftover-slots.ts';
 
 export interface StatusParts {
@@ -63,12 +65,23 @@ export function describeFollow({ context: { metadata, now }, follows }: StatusPa
     notes: [...new Set([...(progress?.notes ?? []), ...contentNotes, ...cutoverNotes, ...slotNotes(follows, row)])],
     created_at: formatTimestampMs(row.created_at),
     ...(row.copied_at !== null && { copied_at: formatTimestampMs(row.copied_at) }),
+    ...(row.watch !== null && { watch: describeCutoverWatch(row) }),
     ...(row.ended_at !== null && { ended_at: formatTimestampMs(row.ended_at) }),
   };
 }
 
+/** Errors can quote the source's rows, so they and its address are only for callers who may read the branch. */
+export function describeFollowFor(parts: StatusParts, row: FollowRow, access: Access): Follow {
+  const follow = describeFollow(parts, row);
+  if (access.seesErrorsOf(row.project_id, row.branch_id)) return follow;
+  const hidden = (error: string | undefined) => error !== undefined && { error: HIDDEN_ERROR };
+  const { source: _, error, watch, ...rest } = follow;
+  const watched = watch && { watch: { ...watch, tables: [], ...hidden(watch.error) } };
+  return { ...rest, notes: [], ...hidden(error), ...watched };
+}
+
 export function followMetrics(parts: StatusParts): Metric[] {
-  const follows = parts.follows.list().map((row) => describeFollow(parts, row));
+  const follows = parts.follows.listWithWatched().map((row) => describeFollow(parts, row));
   const each = (valueOf: (follow: Follow) => number | undefined) =>
     follows.flatMap((follow) => {
       const value = valueOf(follow);
@@ -79,6 +92,7 @@ export function followMetrics(parts: StatusParts): Metric[] {
   const safe = each((follow) => follow.safe_wal_bytes);
   const failing = each((follow) => Number(follow.failing_since !== undefined));
   const stopped = each((follow) => Number(follow.state === 'stopped'));
+  const late = each((follow) => follow.watch?.late_write_count);
   const leftovers = parts.follows.reconciler.leftovers.all();
   return [
     gauge('strata_follow_lag_seconds', 'How far each followed branch is behind its source', lags),
@@ -86,14 +100,14 @@ export function followMetrics(parts: StatusParts): Metric[] {
     gauge('strata_follow_safe_wal_bytes', 'Further WAL that each source can keep before the slot is lost', safe),
     gauge('strata_follow_failing', '1 if following is interrupted by an error and is being retried', failing),
     gauge('strata_follow_stopped', '1 if following needs a new copy, as after the loss of the slot', stopped),
+    gauge('strata_follow_late_writes', 'Rows that each source has written after the cutover', late),
     gauge('strata_follow_leftover_slots', 'Slots that Strata could not yet drop in a source', leftovers.length),
   ];
 }
 
 export function examineFollows(parts: StatusParts, access: Access): Finding[] {
-  const findings = parts.follows.list().flatMap((row) => {
-    const hidden = !access.seesErrorsOf(row.project_id, row.branch_id) && { error: HIDDEN_ERROR };
-    const follow = { ...describeFollow(parts, row), ...hidden };
+  const findings = parts.follows.listWithWatched().flatMap((row) => {
+    const follow = describeFollowFor(parts, row, access);
     const about = `branch ${follow.branch_name} of project ${follow.project_name}`;
     const awaited = parts.follows.reconciler.watchOf(row.id)?.slot?.awaitedStandbys;
     const problems = problemsOf(follow);
@@ -113,6 +127,10 @@ function problemsOf({ state, error, failing_since: since, ...follow }: Follow): 
   const { project_id: id, retained_wal_bytes: retained = 0, safe_wal_bytes: safe } = follow;
   const holds = `its source keeps ${formatBytes(retained)} of WAL for the slot ${follow.slot_name}`;
   const orEnd = `or end following with "strata follow stop ${id}"`;
+  if (follow.watch !== undefined && (follow.watch.late_write_count > 0 || follow.watch.error !== undefined)) {
+    const apply = `stop any writer, and apply what "strata follow late-writes ${id}" lists`;
+    return [[describeWatch(follow.watch), `${apply}; then end this report with "strata follow stop ${id}"`]];
+  }
   if (state === 'stopped') return [[`has stopped following: ${error}`, `run "strata follow copy ${id}", ${orEnd}`]];
   if (since !== undefined) {
     const next = `fix the cause, change the connection string with "strata follow update ${id}", ${orEnd}`;

@@ -7,8 +7,8 @@ import { randomBytes } from 'node:crypto';
 import type { Job } from '../../api/jobs/job.ts';
 import {
   type CutoverOptions,
+  type CutoverResult,
   type FollowFinding,
-  type SummarizeCopy,
   withBoundNames,
 } from '../../api/follow/follower.ts';
 import type {
@@ -20,29 +20,41 @@ import type {
   Leftover,
   SourceRequest,
 } from '../../api/v2/follow/follows.ts';
-import type { PgSettings } from '../../api/settings/endpoint-settings.ts';
 import type { Risk } from '../../api/access/risks.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { reportProgress } from '../../base/request-progress.ts';
 import { within } from '../../base/time-limit.ts';
 import type { CheckRequest, CheckResult } from '../../follow/check/check.ts';
-import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
 import { protectionOf } from '../access/restriction.ts';
 import { DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
 import { replicaOf } from '../endpoints/replicas.ts';
 import { CUT_OVER, followOf, lastFollowOf, uncopiedError } from '../metadata/follows.ts';
 import { type Consent, currentConsent, requireAccepted } from '../core/consent.ts';
 import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
+import { CutoverGate } from './cutover-gate.ts';
 import { deviationRecorder } from './deviations.ts';
 import { FollowReconciler } from './follow-reconciler.ts';
 import { exclusionsOf, FollowRecords, mayResume, slotServerOf } from './follow-records.ts';
-import { describeFinding, type FollowParts, type FollowRun, targetDatabase } from './follow-run.ts';
+import { describeFinding, type FollowParts, type FollowRun, targetDatabase, withCopyAt } from './follow-run.ts';
+import { needsAttention, newWatch } from './late-writes.ts';
 import { type PlannedCopy, replaceTimeline } from './new-copy.ts';
 import { platformFacts } from './platform-facts.ts';
+import { SessionHistory } from './session-history.ts';
 import { loadSourceCode } from './source-code.ts';
 import { addLibraries, startJobs } from './source-libraries.ts';
 
 const OLD_SOURCE_TIMEOUT_MS = 10_000;
+const LATE_WRITES_TIMEOUT_MS = 5_000;
+/** Longer than it takes to stop an engine. If the cutover fails meanwhile, following resumes after this time. */
+const HANDOVER_MS = 15_000;
+
+export interface CutoverRequest extends Pick<CutoverOptions, 'comparesChecksums' | 'timeoutMs'> {
+  /** How long to look for writes to the source afterwards. */
+  readonly watchMs: number;
+}
+
+type VerifiedCutover = CutoverResult & { readonly job: Job; readonly watchMs: number };
 
 type CopyRequest = Omit<CheckRequest, 'slot'>;
 
@@ -66,6 +78,12 @@ export class Follows {
   /** Returns the follows that have not ended, except those of deleted branches. */
   list(): FollowRow[] {
     return this.records.all().filter((row) => row.ended_at === null && this.records.branchOf(row) !== undefined);
+  }
+
+  /** Also returns those whose source is watched after the cutover, or was written then. */
+  listWithWatched(): FollowRow[] {
+    const isShown = (row: FollowRow): boolean => row.ended_at === null || needsAttention(row);
+    return this.records.all().filter((row) => isShown(row) && this.records.branchOf(row) !== undefined);
   }
 
   /** Returns the project's follow, even if it has ended. */
@@ -193,7 +211,7 @@ export class Follows {
   }
 
   /** Ends following only if the request accepts every note of the verification, such as a table that is left out. */
-  async cutover(projectId: string, options: CutoverOptions, signal: AbortSignal) {
+  async cutover(projectId: string, { watchMs, ...options }: CutoverRequest, signal: AbortSignal) {
     const consent = currentConsent();
     const { row, branch } = this.#following(projectId);
     this.#parts.context.operations.locks.check('cutover', { branchId: branch.id });
@@ -205,44 +223,78 @@ export class Follows {
     if (row.copied_at === null) throw uncopiedError(branch);
     return this.#parts.context.operations.perform('cutover', { projectId, branchId: branch.id }, async (job) => {
       await job.step('verify');
-      if (row.method === 'physical') await checkContents(run, consent);
-      const withCopy: CutoverOptions['withCopy'] = (lsn, use) => this.#withCopy(branch, lsn, use);
+      // The engine reports from another process, so its calls arrive outside this request's context.
+      const onStep = AsyncResource.bind((text: string) => {
+        job.progress = () => text;
+        reportProgress(text);
+      });
+      if (row.method === 'physical') await this.#checkContents(row, run, consent, onStep);
+      await run.inspectApplication(true);
+      await using gate = new CutoverGate({
+        ...{ source: this.records.sourceOf(row), method: row.method, consent, timeoutMs: options.timeoutMs, onStep },
+        history: this.reconciler.watchOf(row.id)?.sessions ?? new SessionHistory(),
+      });
+      const risks = await gate.begin();
+      const { computeAdmin } = this.#parts.context;
+      const withCopy: CutoverOptions['withCopy'] = (lsn, use) =>
+        withCopyAt(this.#parts, row, lsn, (id) => use((...request) => computeAdmin.summarizeTables(id, ...request)));
       const checkNotes = (notes: readonly string[]): void => {
         run.cutoverNotes = notes;
-        requireAccepted(noteRisks(notes), consent);
+        requireAccepted([...noteRisks(notes), ...risks], consent);
       };
+      if (row.method === 'logical') requireAccepted(risks, consent);
       const result = await run.cutover(
-        { ...options, ...(row.method === 'physical' && { withCopy, checkNotes }) },
-        // The engine reports from another process, so its calls arrive outside this request's context.
-        AsyncResource.bind((text: string) => {
-          job.progress = () => text;
-          reportProgress(text);
-        }),
+        {
+          ...options,
+          mayFinish: (silentMs) => gate.mayFinish(silentMs),
+          ...(row.method === 'physical' ? { withCopy, checkNotes } : { holdMs: HANDOVER_MS }),
+        },
+        onStep,
         AbortSignal.any([signal, job.signal]),
       );
       requireAccepted(noteRisks(result.notes), consent);
       signal.throwIfAborted();
       await job.step('switch');
-      await this.#withEngineStopped(row, branch, () => this.#makeWritable(row, branch, job, result.jobSettings));
+      await this.#withEngineStopped(row, branch, () => this.#makeWritable(row, branch, { ...result, job, watchMs }));
       return { ...result, left: await this.reconciler.settle(projectId) };
     });
   }
 
-  #withCopy<T>(branch: BranchRow, lsn: Lsn, use: (summarize: SummarizeCopy) => Promise<T>): Promise<T> {
-    const { context, endpoints, pastBranches } = this.#parts;
-    const point = { branchId: branch.id, timelineId: branch.timeline_id, lsn: formatLsn(lsn) };
-    const read = (copy: BranchRow) =>
-      endpoints.lifecycle.withAwakeCompute(copy, ({ id }) =>
-        use((...request) => context.computeAdmin.summarizeTables(id, ...request)),
-      );
-    return pastBranches.use(branch.project_id, { ...point, purpose: 'follow' }, read, () => false);
+  /** Runs before the application is stopped. Equal pages do not show that Strata's Postgres can use them. */
+  async #checkContents(row: FollowRow, run: FollowRun, consent: Consent, onStep: (text: string) => void) {
+    const { findings, changesCollations } = await run.inspectContents();
+    const obstacles = findings.filter(({ kind }) => kind === 'obstacle').map(describeFinding);
+    if (obstacles.length > 0) throw new StrataError('conflict', `cannot cut over, because ${obstacles.join('; ')}`);
+    requireAccepted(noteRisks(findings.map(describeFinding)), consent);
+    if (!changesCollations) return;
+    // A row that is invalid under the other collations would keep the branch from starting after the cutover.
+    onStep('testing the rebuild of the indexes in a copy; the application can keep running');
+    await withCopyAt(
+      this.#parts,
+      row,
+      await this.#parts.context.storage.headLsn(row.timeline_id),
+      async () => {},
+      'read',
+    );
+  }
+
+  /** Waits briefly for the writes that the source has had since the cutover. A failure shows in the status. */
+  async readLateWrites(projectId: string): Promise<void> {
+    const reading = this.reconciler.lateWrites.read(this.get(projectId).id);
+    await within(LATE_WRITES_TIMEOUT_MS, reading).catch(() => {});
   }
 
   /**
    * Ends following without verification, and makes the branch writable. If the first copy is incomplete, it is
-   * cancelled instead.
+   * cancelled instead. After a cutover, it ends the watch for later writes.
    */
-  unfollow(projectId: string): Promise<{ left: Leftover[]; isProjectDeleted: boolean }> {
+  async unfollow(projectId: string): Promise<{ left: Leftover[]; isProjectDeleted: boolean }> {
+    const last = this.get(projectId);
+    if (needsAttention(last)) {
+      await this.readLateWrites(projectId);
+      this.reconciler.lateWrites.dismiss(last.id);
+      return { left: await this.reconciler.settle(projectId), isProjectDeleted: false };
+    }
     return this.#exclusively(projectId, async (row, branch) => {
       await this.#withEngineStopped(row, branch, async () => {
         if (this.records.find(row.id)!.copied_at !== null) await this.#makeWritable(row, branch);
@@ -254,13 +306,18 @@ export class Follows {
   }
 
   /** The branch's endpoint keeps its ID and address, so its connection string stays valid. */
-  async #makeWritable(row: FollowRow, branch: BranchRow, cutover?: Job, jobSettings?: PgSettings): Promise<void> {
+  async #makeWritable(row: FollowRow, branch: BranchRow, cutover?: VerifiedCutover): Promise<void> {
     const { context, endpoints } = this.#parts;
     const { metadata, storage, now } = context;
+    const jobSettings = cutover?.jobSettings;
+    let branchLsn: Lsn | undefined;
     const change = (): void => {
-      cutover?.commit();
+      cutover?.job.commit();
       this.records.end(row.id);
-      if (cutover !== undefined) this.records.update(row.id, { stop_reason: CUT_OVER });
+      if (cutover !== undefined) {
+        const watch = cutover.watchMs === 0 ? null : newWatch(now() + cutover.watchMs, cutover.verifiedLsn, branchLsn);
+        this.records.update(row.id, { stop_reason: CUT_OVER, watch });
+      }
       metadata.update('branches', branch.id, {
         follow_method: null,
         ...(cutover === undefined ? { own_slots: '[]' } : { allows_outbound: 1 }),
@@ -278,7 +335,11 @@ export class Follows {
       context.computeFiles.moveCache?.(writer.id, first.id);
     };
     await deviationRecorder(context, this.records, row)([]);
-    const endWrites = () => storage.endWrites(branch.timeline_id);
+    const endWrites = async (): Promise<void> => {
+      await storage.endWrites(branch.timeline_id);
+      // The physical engine has gone on relaying WAL since the verification.
+      if (cutover !== undefined && row.method === 'physical') branchLsn = await storage.headLsn(branch.timeline_id);
+    };
     return endpoints.catalogSync.restoreStopped([branch], endWrites, change);
   }
 
@@ -346,14 +407,6 @@ export class Follows {
 export function exclusionNamesOf(row: FollowRow): Required<ExclusionNames> {
   const { schemas, tables, extensions } = withBoundNames(exclusionsOf(row));
   return { schemas, tables: tables.map(({ schema, name }) => `${schema}.${name}`), extensions };
-}
-
-/** Runs before the application is stopped. Equal pages do not show that Strata's Postgres can use them. */
-async function checkContents(run: FollowRun, consent: Consent): Promise<void> {
-  const findings = await run.inspectContents();
-  const obstacles = findings.filter(({ kind }) => kind === 'obstacle').map(describeFinding);
-  if (obstacles.length > 0) throw new StrataError('conflict', `cannot cut over, because ${obstacles.join('; ')}`);
-  requireAccepted(noteRisks(findings.map(describeFinding)), consent);
 }
 
 export function noteRisks(notes: readonly string[]): Risk[] {

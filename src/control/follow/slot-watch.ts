@@ -12,6 +12,7 @@ import type { ControlContext } from '../core/context.ts';
 import { Settings } from '../metadata/settings.ts';
 import { type FollowRecords, slotServerOf } from './follow-records.ts';
 import type { LeftoverSlots } from './leftover-slots.ts';
+import { SessionHistory } from './session-history.ts';
 import { type SlotView, TAKEN_OVER } from './slot-ownership.ts';
 import { loadSourceCode } from './source-code.ts';
 
@@ -29,6 +30,7 @@ export class SlotWatch implements SlotView {
   /** The `performance.now` time at which the source last had no marker of a later owner. */
   ownedAtMs = -Infinity;
   isTakenOver = false;
+  readonly sessions = new SessionHistory();
   /** Called while the engine must not run: it would be a synchronous standby, or read another platform's slot. */
   onObstacle: (problem: string) => void = () => {};
   readonly #context: ControlContext;
@@ -100,7 +102,8 @@ export class SlotWatch implements SlotView {
   }
 
   async #read(session: Client, signal: AbortSignal): Promise<void> {
-    const { readSlot, identifyServer, isOtherServer, findSynchronousProblem } = await loadSourceCode();
+    const { readSlot, identifyServer, isOtherServer, findSynchronousProblem, readSessionState } =
+      await loadSourceCode();
     const slot = await readSlot(session, this.#id);
     const { ownership } = this.#context;
     if (ownership !== undefined) await this.#checkOwner(session, ownership.epoch, slot !== undefined);
@@ -122,6 +125,9 @@ export class SlotWatch implements SlotView {
     // The physical engine has only replication connections, on which it cannot read settings while it streams.
     const problem = row.method === 'physical' ? await findSynchronousProblem(session) : undefined;
     if (problem !== undefined) this.onObstacle(problem);
+    // A cutover reports a failure of this query.
+    const state = row.stopped_at === null && (await readSessionState(session, row.method).catch(() => undefined));
+    if (state) this.sessions.observe(state);
   }
 
   async #checkOwner(session: Client, epoch: number, hasSlot: boolean): Promise<void> {

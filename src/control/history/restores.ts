@@ -34,6 +34,7 @@ import { ownerOfTimeline } from '../metadata/conditions.ts';
 import { db } from '../metadata/query.ts';
 import type { BranchRow, Metadata, RestoreRow } from '../metadata/metadata.ts';
 import { updateProjectVersion } from '../metadata/branch-versions.ts';
+import { requireOneMoment } from '../branches/source-moments.ts';
 
 const NAME_LENGTH_MAX = 256;
 const NO_OWNER = { owner_user_id: null, owner_key_id: null, owner_name: null };
@@ -62,6 +63,7 @@ export async function restoreBranch(
   }
   parts.branches.refuseNameInUse(projectId, name);
   const point = await parts.branches.shardCuts.find(source, { lsn, timestamp });
+  requireOneMoment(parts.context, point);
   const sharedUntilUs = await endOfSharedHistoryUs(parts, branch, point);
 
   const id = newBranchId();

@@ -36,6 +36,7 @@ import { newBranchId, newSnapshotId } from '../core/ids.ts';
 import { auditAutomaticChange, auditScheduledSnapshot, snapshotDeletion } from '../audit/automatic-changes.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
 import { moveRequests, rejectMerging } from './replaced-requests.ts';
+import { requireOneMoment } from '../branches/source-moments.ts';
 import { backupName, backupOwner } from './restores.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import { updateProjectVersion } from '../metadata/branch-versions.ts';
@@ -158,6 +159,7 @@ export class Snapshots {
     const begun = metadata.transaction(() => {
       const snapshot = this.get(project.id, snapshotId);
       this.#parts.branches.refuseNameInUse(project.id, options.name);
+      requireOneMoment(this.#parts.context, { branch: snapshot, lsn: snapshot.ancestor_lsn });
       insertBranch(metadata, {
         id,
         project_id: project.id,

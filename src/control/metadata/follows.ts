@@ -1,6 +1,7 @@
 /** Looks up which branches and timelines are copies of a followed source (control/follow/). */
 import { randomUUID } from 'node:crypto';
 import type { FollowMethod } from '../../api/follow/follower.ts';
+import type { SourceApplication } from '../../api/follow/source-state.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { BranchRow, FollowRow, LeftoverSlotRow, Metadata } from './metadata.ts';
 import { db, lit, type Parameter, prepared } from './query.ts';
@@ -28,6 +29,12 @@ export function followOfTimeline(metadata: Metadata, timelineId: string): Follow
 /** Returns the project's latest row of `follows`, even if following has ended. */
 export function lastFollowOf(metadata: Metadata, projectId: string): FollowRow | undefined {
   return metadata.get(ofProject(projectId));
+}
+
+/** Returns what is known about the application of the source that the project follows, or has followed. */
+export function applicationOf(metadata: Metadata, projectId: string): SourceApplication | undefined {
+  const text = lastFollowOf(metadata, projectId)?.application;
+  return text ? (JSON.parse(text) as SourceApplication) : undefined;
 }
 
 /** Returns the record of a slot that the follow's present server keeps. */

@@ -837,5 +837,11 @@ export const MIGRATIONS: readonly string[] = [
   // This migration adds the key with which an invitation link was created. Earlier links depend on no key.
   'ALTER TABLE invitations ADD COLUMN parent_key_id INTEGER;',
   // This migration adds the timeline of a removed backup. It is unknown for backups that were removed earlier.
-  'ALTER TABLE restores ADD COLUMN removed_timeline_id TEXT;',
+  // It also adds what is known about a followed source's application, and the watch after a cutover.
+  `
+  ALTER TABLE restores ADD COLUMN removed_timeline_id TEXT;
+  ALTER TABLE follows ADD COLUMN application TEXT;
+  ALTER TABLE follows ADD COLUMN watch TEXT;
+  ALTER TABLE follows ADD COLUMN sealed_late_writes BLOB;
+  `,
 ];

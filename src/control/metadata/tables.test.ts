@@ -248,6 +248,9 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
     copy_jobs: 'number | null',
     slot_server: 'string | null',
     sealed_settings: 'bytes | null',
+    application: 'string | null',
+    watch: 'string | null',
+    sealed_late_writes: 'bytes | null',
   },
   leftover_slots: {
     id: 'string',

@@ -568,6 +568,12 @@ interface FollowsTable {
   readonly slot_server: string | null;
   /** Physical method only: the settings of the source's server, as encrypted JSON. */
   readonly sealed_settings: Uint8Array | null;
+  /** `SourceApplication` as JSON. Null until Strata has read it. */
+  readonly application: string | null;
+  /** After a cutover, the `Watch` for later writes (control/follow/late-writes.ts) as JSON. */
+  readonly watch: string | null;
+  /** The first of those writes, as encrypted JSON. */
+  readonly sealed_late_writes: Uint8Array | null;
 }
 
 /** A replication slot that no follow reads, and that a server may still have. The row outlives its project. */

@@ -11,6 +11,7 @@ import type { Access } from '../access/access.ts';
 import type { Control } from '../control.ts';
 import * as shapes from './shapes.ts';
 import type { BranchRow, EndpointRow, RoleRow } from '../metadata/metadata.ts';
+import { applicationRoleOf } from '../endpoints/catalog.ts';
 
 /**
  * Returns the ID of the branch to use if a request names none. That is the project's default branch or, for a sandbox
@@ -118,13 +119,13 @@ export function connectionDetails(
   const remoteHost = remoteHostOf(request);
   const roles = new Map(catalog.roles(endpoint.branch_id).map((row) => [row.name, row]));
   return catalog.databases(endpoint.branch_id).flatMap((database) => {
-    const owner = roles.get(database.login_role);
+    const owner = roles.get(applicationRoleOf(database) ?? '');
     if (owner === undefined) return [];
     const options = { passwordOf, remoteHost, access: request.access };
     const { user, password } = control.loginOf(endpoint, owner, options);
     if (password === undefined) return [];
     return {
-      connection_uri: control.connectionUri(endpoint, database.login_role, database.name, options),
+      connection_uri: control.connectionUri(endpoint, owner.name, database.name, options),
       connection_parameters: {
         database: database.name,
         password,

@@ -250,6 +250,7 @@ export function database(row: ListedDatabase): Database {
     name: row.name,
     owner_name: row.owner_name,
     login_role: row.login_role, // Neon's API has no `login_role` field.
+    ...(row.application_roles && { application_roles: row.application_roles }),
     created_at: formatTimestampMs(row.created_at),
     updated_at: formatTimestampMs(row.updated_at),
   };

@@ -33,6 +33,7 @@ import { UpgradedCopies, type UpgradedCopy } from './upgraded-copies.ts';
 import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
 import { type BuildChange, planBuildChange } from './build-differences.ts';
 import { secretsOf } from '../endpoints/isolation.ts';
+import { requireOneMoment } from '../branches/source-moments.ts';
 
 /** The timeline of a dump has no earlier states that could have another branch's credentials. */
 const NEW_HISTORY = { isolated_lsn: 0, passwords_lsn: 0 };
@@ -102,6 +103,7 @@ export class Upgrades {
     const parent = branches.ready(project.id, options.parent_id ?? branches.defaultBranch(project.id).id);
     const point = await branches.points.find(parent, { lsn: options.parent_lsn, timestamp: options.parent_timestamp });
     if (point.branch.pg_version === to) return undefined;
+    requireOneMoment(context, point);
     const change = await planBuildChange(context, point.branch, { pg_version: to });
     const upgrade = chooseMethod(context, { ...change, branch: parent, from: point.branch.pg_version, to }, method);
     if (point.branch.follow_method === 'physical') throw refusal('upgrade_copy', 'physical', `branch ${parent.name}`);

@@ -20,8 +20,8 @@ export async function momentFindings(source: SourceConnection, exclusions: Follo
 function* findingsOf({ method, readable, unreadable }: Facts): Generator<FollowFinding> {
   if (readable.length > 0) {
     const message =
-      'the branch waits for the copy of a refreshed materialized view; if refreshes keep one locked, a child can ' +
-      `have it from another moment, and gets a warning: ${listed(readable)}`;
+      'the branch waits for the copy of a refreshed materialized view; if refreshes keep one locked, the branch ' +
+      `has it from another moment, and a child then needs --accept-mixed-moments: ${listed(readable)}`;
     yield { kind: 'warning', message, fix: 'leave pauses between the refreshes of a view, or use CONCURRENTLY' };
   }
   if (unreadable.length > 0) {

@@ -16,6 +16,8 @@ import { writersOf } from './source/writers.ts';
 /** What a cutover needs from the running engine. */
 export interface Following {
   readonly parts: Parts;
+  /** The `performance.now` time of the last known write, or else the time at which following began. */
+  writtenAtMs: number;
   /** Applies to the branch every transaction that the source has committed so far. */
   catchUp(signal: AbortSignal): Promise<void>;
   /** Schedules a synchronization if a table or materialized view needs one, or in order to copy the large objects. */
@@ -103,6 +105,7 @@ export class Cutover implements AsyncDisposable {
     if (this.#comparison.pending.length > 0) await this.#compare();
     await this.#checkpoint();
     await sleep(Math.max(0, this.#quietSinceMs + QUIET_MS - Date.now()), undefined, { signal: this.#signal });
+    while (!(await this.#mayFinish())) this.#signal.throwIfAborted();
     if (!(await this.#isStill(mark)) || this.#comparison.pending.length > 0) return false;
     // Any commit may have written a large object, even one that shows no change.
     if (this.#parts.backlog.commitCount === commitCount) return true;
@@ -158,8 +161,8 @@ export class Cutover implements AsyncDisposable {
   }
 
   /**
-   * Waits until the source has had no writes for half of `QUIET_MS`. Returns the value of `#writeMark` during that
-   * time.
+   * Waits until the source has had no writes for half of `QUIET_MS`, and the application has stopped. Returns the value
+   * of `#writeMark` during that time.
    */
   async #awaitQuiet(): Promise<string> {
     let last = '';
@@ -168,13 +171,18 @@ export class Cutover implements AsyncDisposable {
       const [mark, open] = [await this.#writeMark(), await this.#writers()];
       if (mark !== last || open.length > 0) {
         if (Date.now() >= this.#deadlineMs && (last !== '' || open.length > 0)) throw stillWritten(open);
+        if (last !== '') this.#following.writtenAtMs = performance.now();
         [last, this.#quietSinceMs] = [mark, Date.now()];
         if (this.#hasManyChanges) await this.#compare();
-      } else if (Date.now() - this.#quietSinceMs >= QUIET_MS / 2) {
+      } else if (Date.now() - this.#quietSinceMs >= QUIET_MS / 2 && (await this.#mayFinish())) {
         return mark;
       }
       await sleep(POLL_MS, undefined, { signal: this.#signal });
     }
+  }
+
+  async #mayFinish(): Promise<boolean> {
+    return this.#options.mayFinish?.(performance.now() - this.#following.writtenAtMs) ?? true;
   }
 
   async #catchUp(extraMs = 0): Promise<void> {

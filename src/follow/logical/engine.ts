@@ -79,6 +79,8 @@ const ROUTINE: Request = { strategy: 'alter', diverged: new Set(), copiesLargeOb
 
 export class LogicalEngine implements Following {
   parts!: Parts;
+  writtenAtMs = 0;
+  readonly #recoverable: RecoverablePosition;
   readonly #options: EngineOptions;
   /** All parts share this object, so they see the exclusions as they were last bound. */
   readonly #scope: EngineOptions['spec'] & { exclusions: FollowExclusions };
@@ -108,6 +110,7 @@ export class LogicalEngine implements Following {
   constructor(options: EngineOptions) {
     this.#options = options;
     this.#scope = { ...options.spec };
+    this.#recoverable = new RecoverablePosition(options.observer.uploaded);
     this.#ended.promise.catch(() => {});
   }
 
@@ -153,8 +156,10 @@ export class LogicalEngine implements Following {
       const run = async () => {
         await using cutover = new Cutover(this, options, signal);
         const tableCount = await cutover.run(onStep);
+        // Later changes must stay in the slot, and out of the branch, until the control plane has stopped this run.
+        this.#recoverable.heldUntilMs = performance.now() + (options.holdMs ?? 0);
         const jobSettings = await this.parts.configuration.jobSettings();
-        return { tableCount, ...(jobSettings && { jobSettings }) };
+        return { tableCount, verifiedLsn: this.parts.state.position, ...(jobSettings && { jobSettings }) };
       };
       await this.parts.privileges.duringCutover(run).then(resolve, reject);
       this.#cutover = undefined;
@@ -265,9 +270,8 @@ export class LogicalEngine implements Following {
     await state.commit();
     if (excludesAnything(scope.exclusions)) probe.onRearranged = () => this.#bindExclusions();
     await probe.fingerprint(); // Throws if the stream would become a synchronous standby.
-    const recoverable = new RecoverablePosition(this.#options.observer.uploaded);
     // End the run at once if the stream breaks, even during a long index build, or the source would keep its WAL.
-    await backlog.connect(client, scope.name, recoverable, (error) => this.#end.abort(error));
+    await backlog.connect(client, scope.name, this.#recoverable, (error) => this.#end.abort(error));
     await state.verifyOlderCopy(backlog.cursor());
     return undefined;
   }
@@ -302,12 +306,14 @@ export class LogicalEngine implements Following {
       if (state.summary.phase === 'loading' || state.position >= state.summary.barrier) this.#request({});
       await this.#step(state.summary.barrier);
     }
+    this.writtenAtMs = performance.now();
     await this.parts.settings.follow();
     await this.parts.statistics.start();
     // Report the final notes first, because a command that waits for the copy prints them.
     await this.#options.observer.progress(this.#progress());
     await this.#options.observer.copied();
-    for (;;) await (this.#cutover?.() ?? this.#step());
+    const pause = () => sleep(BUSY_PAUSE_MS, undefined, { signal: this.parts.sessions.signal });
+    for (;;) await (this.#cutover?.() ?? (this.#recoverable.isHeld ? pause() : this.#step()));
   }
 
   /**
@@ -316,7 +322,7 @@ export class LogicalEngine implements Following {
    */
   async #step(until?: number): Promise<void> {
     this.parts.sessions.signal.throwIfAborted();
-    const due = this.#due;
+    const [due, { changeCount }] = [this.#due, this.parts.applier];
     using synchronization = due && new Synchronization(this.parts, due, this.#views);
     try {
       if (synchronization !== undefined) await this.#synchronize(synchronization);
@@ -326,6 +332,7 @@ export class LogicalEngine implements Following {
       synchronization?.[Symbol.dispose]();
       await this.#recover(error, synchronization);
     }
+    if (this.parts.applier.changeCount !== changeCount) this.writtenAtMs = performance.now();
   }
 
   async #applyBatch(until: number | undefined): Promise<void> {

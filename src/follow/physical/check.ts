@@ -4,7 +4,12 @@
  */
 import { DatabaseError } from 'pg';
 import type { FollowFinding, SourceConnection } from '../../api/follow/follower.ts';
-import { JOB_SCHEDULER, librariesFor, libraryNames } from '../../api/settings/preload-libraries.ts';
+import {
+  JOB_SCHEDULER,
+  librariesFor,
+  libraryNames,
+  STATEMENT_STATISTICS,
+} from '../../api/settings/preload-libraries.ts';
 import { WAL_PAGE_SIZE, WAL_SEGMENT_SIZE } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import { BLOCKS_PER_SEGMENT } from '../../postgres/relation.ts';
@@ -76,11 +81,13 @@ export async function checkPhysical(source: SourceConnection, platform: Physical
   // The cutover adds the scheduler. Before that, it would start the jobs of database `postgres` after `follow stop`.
   const libraries = librariesFor(inspection.extensions, preloaded).filter((name) => name !== JOB_SCHEDULER);
   const available = libraries.length === 0 ? [] : await platform.preloadLibraries(major);
+  // The control plane preloads this library if it finds the extension (control/follow/follow-run.ts).
+  const isLeftOut = (name: string): boolean => name !== STATEMENT_STATISTICS || !inspection.extensions.includes(name);
   const findings = [
     ...checkBuild(facts, major),
     ...(await checkReplication(source, facts)),
     ...checkContents(facts),
-    ...checkLibraries(libraryNames(preloaded), libraries, available),
+    ...checkLibraries(libraryNames(preloaded).filter(isLeftOut), libraries, available),
     ...checkDatabases(source, inspection),
   ];
   return { findings, libraries };

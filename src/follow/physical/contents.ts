@@ -36,6 +36,8 @@ export interface Inspection {
   readonly extensions: readonly string[];
   readonly unloggedCount: number;
   readonly findings: readonly FollowFinding[];
+  /** True if the first start of a copy must rebuild indexes. */
+  readonly changesCollations: boolean;
 }
 
 interface Contents {
@@ -97,16 +99,14 @@ export async function inspectContents(
     }
   });
   const contents = names.flatMap((name) => found.get(name) ?? []);
+  const ofCollations = await collationFindings(databases, contents, () => platform.icuCollations(major));
   return {
+    changesCollations: ofCollations.length > 0,
     databases: databases.map(({ name }) => name),
     unread: names.filter((name) => !found.has(name)),
     extensions: [...new Set(contents.flatMap((each) => each.extensions))],
     unloggedCount: contents.reduce((sum, each) => sum + each.unloggedCount, 0),
-    findings: [
-      ...buildFindings(contents, major, installed),
-      ...adoptionFindings(contents),
-      ...(await collationFindings(databases, contents, () => platform.icuCollations(major))),
-    ],
+    findings: [...buildFindings(contents, major, installed), ...adoptionFindings(contents), ...ofCollations],
   };
 }
 
@@ -183,8 +183,8 @@ async function collationFindings(
       findings.push({ kind: 'obstacle', message: `this machine lacks ${missing.what} of ${users}`, fix: missing.fix });
     }
     if (differs !== undefined) {
-      const message = `${users} sort text with ${differs}, so their indexes can miss rows and admit duplicates`;
-      const fix = `use the logical method, or in each child and after the cutover, REINDEX ${indexes}`;
+      const message = `${users} sort text with ${differs}, so each child and the cutover first rebuild ${indexes}`;
+      const fix = 'to avoid that delay, use the logical method';
       findings.push({ kind: 'warning', message, fix });
     }
   }

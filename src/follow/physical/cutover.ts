@@ -30,9 +30,13 @@ import { jobNotes, jobSettingsOf, subscriptionNotes } from './worker-notes.ts';
 export interface Cutover extends CutoverOptions {
   readonly spec: FollowSpec;
   readonly headLsn: () => Promise<Lsn>;
+  /** Returns the `performance.now` time of the last known change of a row. */
+  readonly writtenAtMs: () => number;
   readonly onStep: (text: string) => Promise<void>;
   readonly signal: AbortSignal;
 }
+
+type Inspection = Omit<CutoverResult, 'verifiedLsn'>;
 
 interface Activity {
   /** The next transaction ID, or null while a transaction that has written is open or prepared. */
@@ -48,6 +52,8 @@ interface Activity {
 
 const POLL_MS = 50;
 const QUIET_MS = 500;
+/** How long an automatic ANALYZE can disturb the wait for the application, even after the timeout. */
+const GRACE_MS = 5_000;
 const NAMES_SHOWN = 8;
 const STANDBY_NOTE = 'the source is a standby, so commits that it has not received from its primary are not included';
 
@@ -94,17 +100,23 @@ export function cutOver(cutover: Cutover): Promise<CutoverResult> {
           'reconnect or promote it, or follow the primary with "strata follow update"',
       );
     };
-    const inspect = async (copy?: SummarizeCopy): Promise<CutoverResult> => {
+    const inspect = async (copy?: SummarizeCopy): Promise<Inspection> => {
       const standby = (await read()).isStandby ? [STANDBY_NOTE] : [];
       const databases = (await client.query<{ name: string }>(DATABASES)).rows.map(({ name }) => name);
       const { notes, ...result } = await inspectTables(cutover, databases, copy);
       return { ...result, notes: [...notes, ...(await subscriptionNotes(client)), ...standby] };
     };
     cutover.checkNotes?.((await inspect()).notes);
-    deadlineMs = performance.now() + timeoutMs;
+    const timeoutAtMs = (deadlineMs = performance.now() + timeoutMs);
+    const mayFinish = async (): Promise<boolean> => {
+      signal.throwIfAborted();
+      if ((await cutover.mayFinish?.(performance.now() - cutover.writtenAtMs())) !== false) return true;
+      if (cutover.writtenAtMs() < timeoutAtMs) deadlineMs = Math.max(deadlineMs, performance.now() + GRACE_MS);
+      return false;
+    };
     for (;;) {
       await onStep(STOP_THE_APPLICATION);
-      const quiet = await waitUntilQuiet(read, pause);
+      const quiet = await waitUntilQuiet(read, pause, mayFinish);
       await onStep(`applying the remaining WAL${comparesChecksums ? '' : '; no table or row count is compared'}`);
       const endLsn = withoutPageHeader(parseLsn(quiet.lsn));
       const ownXidCount = quiet.isStandby ? 0 : (await client.query(REQUEST_FLUSH, [formatLsn(endLsn)])).rows.length;
@@ -114,20 +126,29 @@ export function cutOver(cutover: Cutover): Promise<CutoverResult> {
       }
       if (comparesChecksums) await onStep('comparing row counts and checksums');
       const [outcome] = await Promise.allSettled([comparesChecksums ? withCopy!(lsn, inspect) : inspect()]);
-      if ((await read()).nextXid !== String(BigInt(quiet.nextXid!) + BigInt(ownXidCount))) continue;
+      const isStill = async () => (await read()).nextXid === String(BigInt(quiet.nextXid!) + BigInt(ownXidCount));
+      while (!(await mayFinish()) && (await isStill()));
+      if (!(await isStill())) continue;
       if (outcome.status === 'rejected') throw outcome.reason;
-      return outcome.value;
+      return { ...outcome.value, verifiedLsn: endLsn };
     }
   });
 }
 
-async function waitUntilQuiet(read: () => Promise<Activity>, pause: (why: string) => Promise<void>) {
+async function waitUntilQuiet(
+  read: () => Promise<Activity>,
+  pause: (why: string) => Promise<void>,
+  mayFinish: () => Promise<boolean>,
+) {
   let since = { nextXid: null as string | null, atMs: 0 };
   for (;;) {
     const atMs = performance.now();
     const now = await read();
     if (now.nextXid === null || now.nextXid !== since.nextXid) since = { nextXid: now.nextXid, atMs };
-    else if (atMs - since.atMs >= Math.max(QUIET_MS, now.isStandby ? now.flushMs : 0)) return now;
+    else if (atMs - since.atMs >= Math.max(QUIET_MS, now.isStandby ? now.flushMs : 0)) {
+      if (await mayFinish()) return now;
+      continue;
+    }
     await pause('the source still writes: stop the application, and finish open and prepared transactions');
   }
 }
@@ -137,7 +158,7 @@ async function inspectTables(
   cutover: Cutover,
   databases: readonly string[],
   copy?: SummarizeCopy,
-): Promise<CutoverResult> {
+): Promise<Inspection> {
   const { spec, signal } = cutover;
   const unlogged: string[] = [];
   const privileges = new Set<string>();

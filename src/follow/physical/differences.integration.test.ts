@@ -53,6 +53,7 @@ async function cutoverNotes(): Promise<string> {
     timeoutMs: 60_000,
     comparesChecksums: false,
     headLsn: async () => parseLsn('FF/0'),
+    writtenAtMs: () => 0,
     onStep: async () => {},
     signal: new AbortController().signal,
   });

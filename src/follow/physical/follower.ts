@@ -74,7 +74,7 @@ export class PhysicalFollower implements Follower {
     this.#watches.set(spec.timelineId, watch);
     void watch.watch(ended.signal);
     try {
-      return await new Run(this.#options, spec, observer, signal).untilHalt();
+      return await new Run(this.#options, spec, observer, watch, signal).untilHalt();
     } finally {
       ended.abort();
       this.#watches.delete(spec.timelineId);
@@ -92,7 +92,9 @@ export class PhysicalFollower implements Follower {
     const headLsn = (): Promise<Lsn> => this.#options.headLsn(spec.timelineId);
     const withOwn = (notes: readonly string[]): string[] => [...notes, ...lockouts, ...(watch?.notes ?? [])];
     const checkNotes = (notes: readonly string[]) => options.checkNotes?.(withOwn(notes));
-    const result = await cutOver({ ...options, checkNotes, spec, headLsn, onStep, signal });
+    const startedAtMs = performance.now();
+    const writtenAtMs = (): number => this.#watches.get(spec.timelineId)?.writtenAtMs ?? startedAtMs;
+    const result = await cutOver({ ...options, checkNotes, spec, headLsn, writtenAtMs, onStep, signal });
     await watch?.recordChange();
     return { ...result, notes: withOwn(result.notes) };
   }
@@ -103,6 +105,7 @@ class Run {
   readonly #options: PhysicalFollowerOptions;
   readonly #spec: FollowSpec;
   readonly #observer: FollowObserver;
+  readonly #watch: SourceWatch;
   readonly #ended = new AbortController();
   readonly #signal: AbortSignal;
   readonly #tasks: Promise<void>[] = [];
@@ -113,8 +116,15 @@ class Run {
   #status: Promise<PageserverTimelineStatus | undefined> | undefined;
   #streaming: { readonly proposer: Proposer; readonly relay: WalRelay } | undefined;
 
-  constructor(options: PhysicalFollowerOptions, spec: FollowSpec, observer: FollowObserver, signal: AbortSignal) {
+  constructor(
+    options: PhysicalFollowerOptions,
+    spec: FollowSpec,
+    observer: FollowObserver,
+    watch: SourceWatch,
+    signal: AbortSignal,
+  ) {
     this.#options = options;
+    this.#watch = watch;
     this.#spec = spec;
     this.#observer = observer;
     this.#signal = AbortSignal.any([signal, this.#ended.signal]);
@@ -194,11 +204,15 @@ class Run {
       let { prevRecordLsn: lastRecordLsn } = await pageserver.resolveLsn(timelineId, proposer.endLsn);
       const pgVersion = toPgVersion(timeline.pgVersion);
       const recoverable = new RecoverablePosition(this.#observer.uploaded);
-      const relay = new WalRelay({ session, slot: spec.name, proposer, recoverable, pgVersion, lastRecordLsn, signal });
+      const onRowChange = (): void => void (this.#watch.writtenAtMs = performance.now());
+      const relay = new WalRelay({
+        ...{ session, slot: spec.name, proposer, recoverable, pgVersion, lastRecordLsn, onRowChange, signal },
+      });
       if (!this.#isCopied) {
         this.#spool ??= new WalSpool(this.#options.spoolPath(timelineId), timeline.startLsn);
         lastRecordLsn = await relay.appendStored(this.#spool.drain(proposer.endLsn));
         await this.#spool.remove();
+        onRowChange();
       }
       const read: BranchWal['read'] = (fromLsn, toLsn) => readWal(spec, fromLsn, toLsn);
       const branch = { startLsn: timeline.startLsn, endLsn: proposer.endLsn, lastRecordLsn, read };

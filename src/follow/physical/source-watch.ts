@@ -17,6 +17,8 @@ const LOCKOUTS_MAX = 20;
 const STATE = { text: `${SERVER_STATE}, ${ACCESS} AS access`, query_timeout: ANSWER_TIMEOUT_MS };
 
 export class SourceWatch {
+  /** The `performance.now` time at which the last change of a row arrived, or else the start of the run. */
+  writtenAtMs = performance.now();
   readonly #source: SourceConnection;
   readonly #observer: Observer;
   readonly #visits: DatabaseVisits;

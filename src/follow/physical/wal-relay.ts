@@ -24,6 +24,7 @@ import { delayMs } from '../../proposer/backpressure.ts';
 import type { Proposer } from '../../proposer/proposer.ts';
 import type { RecoverablePosition } from '../source/recoverable-position.ts';
 import { type Halt, haltAt } from './halt.ts';
+import { changesRows } from './heap-changes.ts';
 import { type ReplicationSession, SILENCE_MS } from './replication-session.ts';
 import { diverged } from './resumption.ts';
 import { identify, sendStatus, type SourceState, streamWal, timelineAt } from './source-wal.ts';
@@ -36,6 +37,7 @@ export interface RelayOptions {
   readonly pgVersion: PgVersion;
   /** The start of the log's last record. */
   readonly lastRecordLsn: Lsn;
+  readonly onRowChange: () => void;
   readonly signal: AbortSignal;
 }
 
@@ -117,6 +119,7 @@ export class WalRelay {
       if (halt !== undefined) return;
       accepted = record;
       if (isCommit(record)) this.#sample(record, sentAtUs);
+      else if (changesRows(record)) this.#options.onRowChange();
     };
     const records = new WholeRecords(fromLsn, pgVersion, { prevLsn: this.#lastRecordLsn, onRecord });
     let receivedLsn = fromLsn;

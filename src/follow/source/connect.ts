@@ -13,6 +13,8 @@ export interface SourceSessionOptions {
 const SETTINGS = `SET statement_timeout = 0; SET idle_in_transaction_session_timeout = '20s'; SET lc_monetary = 'C'`;
 const [STATEMENT_MS_MAX, SILENCE_MS_MAX] = [15_000, 10_000];
 const GLANCE_MS = 150;
+/** The `application_name` of every session of following begins with this. */
+export const APPLICATION_NAME = 'strata follow';
 /** The SQLSTATE classes of a connection that pg_hba.conf or a missing privilege forbids. */
 export const NOT_ADMITTED = /^(?:28|42501)/;
 
@@ -80,5 +82,7 @@ export async function glance<Row>(client: Client, query: string): Promise<Row[]>
  */
 export function parametersOf(source: SourceConnection): SourceConnection {
   const certificate: SourceConnection = source['sslcert'] === undefined ? { sslcertmode: 'disable' } : {};
-  return { application_name: 'strata follow', ...source, ...certificate, passfile: '/dev/null' };
+  // The connection string may be the application's, whose sessions must be told apart from Strata's.
+  const name = `${APPLICATION_NAME} ${source['application_name'] ?? ''}`.trim();
+  return { ...source, application_name: name, ...certificate, passfile: '/dev/null' };
 }

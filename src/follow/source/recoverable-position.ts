@@ -9,12 +9,18 @@ import type { Lsn } from '../../postgres/lsn.ts';
 const PAUSE_MS = 250;
 
 export class RecoverablePosition {
+  /** Until this `performance.now` time, nothing is confirmed. */
+  heldUntilMs = 0;
   readonly #uploaded: FollowObserver['uploaded'];
   #lsn: Lsn = 0;
   #isWaiting = false;
 
   constructor(uploaded: FollowObserver['uploaded']) {
     this.#uploaded = uploaded;
+  }
+
+  get isHeld(): boolean {
+    return performance.now() < this.heldUntilMs;
   }
 
   /**
@@ -24,6 +30,7 @@ export class RecoverablePosition {
    * position (WalSndDone in walsender.c). A reply therefore omits a position that trails.
    */
   flushLsn(durableLsn: Lsn, isReply = false): Lsn {
+    if (this.isHeld) return 0;
     if (this.#uploaded === undefined || this.#lsn >= durableLsn) return durableLsn;
     if (!this.#isWaiting) void this.#advance(durableLsn);
     return isReply ? 0 : this.#lsn;

@@ -280,6 +280,13 @@ export class TestBranches {
 
   async #reachableUrl({ branch, databases, connection_uris: uris = [] }: BranchCreated): Promise<string> {
     const first = uris.find(({ connection_parameters: { database } }) => database === databases[0]?.name);
+    // The response has the string of a followed application, but a test also runs migrations.
+    if (databases[0]?.application_roles !== undefined) {
+      const query = { branch_id: branch.id, database_name: databases[0].name, role_name: databases[0].login_role };
+      const uri = await this.#uriOf(query);
+      const host = this.#host.clientHost?.(uri);
+      return host === undefined ? uri : this.#uriOf({ ...query, host });
+    }
     if (first === undefined) {
       const next = "do not change the owner's password with SQL, and use a project that stores passwords";
       throw new StrataError('bad-request', `Strata does not know the password for branch ${branch.name}: ${next}`);
@@ -287,7 +294,10 @@ export class TestBranches {
     const host = this.#host.clientHost?.(first.connection_uri);
     if (host === undefined) return first.connection_uri;
     const { database, role } = first.connection_parameters;
-    const query = { branch_id: branch.id, database_name: database, role_name: role, host };
+    return this.#uriOf({ branch_id: branch.id, database_name: database, role_name: role, host });
+  }
+
+  async #uriOf(query: { branch_id: string; database_name: string; role_name: string; host?: string }): Promise<string> {
     return (await this.#api.request('GET /projects/:project/connection_uri', { project: this.#projectId, query })).uri;
   }
 

@@ -36,6 +36,10 @@ test('following survives the loss of the leader, a safekeeper and the pageserver
     await cluster.api('POST', `${follow.path}/follow/cutover`, { checksums: true });
     const uri = await follow.ownerUri(follow.branchId);
     assert.equal(await cluster.sql(uri, `${INSERT}; SELECT count(*) FROM events`), '4000');
+    await source.sql('DELETE FROM events WHERE ctid = (SELECT min(ctid) FROM events)');
+    const late = await cluster.api<{ late_writes: { old_row?: object }[] }>('GET', `${follow.path}/follow/late_writes`);
+    assert(late.late_writes.every((write) => write.old_row !== undefined));
+    await cluster.api('DELETE', `${follow.path}/follow`);
     assert.deepEqual(await source.replicationObjects(), []);
   } catch (error) {
     console.error(cluster.logs());

@@ -66,7 +66,7 @@ test(
     }
 
     for (const { project_id: project } of follows) {
-      await cluster.api('POST', `/projects/${project}/follow/cutover`, { timeout_seconds: 30 });
+      await cluster.api('POST', `/projects/${project}/follow/cutover`, { timeout_seconds: 30, watch_seconds: 0 });
       const query = 'database_name=shop&role_name=stratadb_owner';
       const { uri } = await cluster.api<{ uri: string }>('GET', `/projects/${project}/connection_uri?${query}`);
       assert.equal(await cluster.sql(uri, ROWS), await source.sql(ROWS));

@@ -199,7 +199,11 @@ export const STARTERS: Readonly<
   shard_undo: { needs: 'split', isCostly: true, prepare: (on) => on.post(`${on.path}/shards/s2/undo`) },
   shard_cleanup: { needs: 'split', isCostly: true, prepare: (on) => on.post(`${on.path}/shards/cleanup`) },
   follow_copy: { needs: 'followed', isCostly: true, prepare: (on) => on.post(`${on.projectPath}/follow/copy`) },
-  cutover: { needs: 'followed', isCostly: true, prepare: (on) => on.post(`${on.projectPath}/follow/cutover`) },
+  cutover: {
+    needs: 'followed',
+    isCostly: true,
+    prepare: (on) => on.post(`${on.projectPath}/follow/cutover`, { accept_connected_writers: true, watch_seconds: 0 }),
+  },
   dump_import: { prepare: (on, name) => () => importDump(on, name) },
   backup: {
     isCostly: true,

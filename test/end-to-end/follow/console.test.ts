@@ -75,12 +75,22 @@ test(
     await page.getByRole('dialog').getByText('stop the application now').waitFor();
     await assertReadable(page, 'Cutover');
     await writer.query('COMMIT');
+    await page.getByRole('dialog').getByText('waiting for the sessions of role app').waitFor();
+    await writer.end();
     await page.getByRole('dialog').waitFor({ state: 'detached' });
     assert.equal(await platform.psql('DELETE FROM orders RETURNING id', await follow.ownerUri(follow.branchId)), '1');
     const logins = page.getByRole('region', { name: 'Connection strings of the roles' });
     const shown = await logins.getByText('postgresql://app:').innerText();
     assert.equal(await platform.psql('SELECT user', shown.replace(/•+/, 'present')), 'app');
     await assertReadable(page, 'Connection strings');
+    await source.sql('INSERT INTO orders VALUES (77)');
+    await page.getByRole('link', { name: 'Strata' }).click();
+    await page.getByRole('link', { name: 'moved' }).click();
+    await page
+      .getByRole('region', { name: 'After the cutover' })
+      .getByText('insert shop.public.orders {"id":"77"}')
+      .waitFor();
+    await assertReadable(page, 'Late writes');
     assert.deepEqual(problems, []);
   },
 );

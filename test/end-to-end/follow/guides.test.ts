@@ -42,10 +42,12 @@ test('the guide to migrating loses no write, and its cutover waits while the sou
   await writer.query(`BEGIN; INSERT INTO orders (item) VALUES ('last'); INSERT INTO log VALUES ('last')`);
   await failure(platform.cli(['follow', 'cutover', '--yes', 'shop', '--timeout', '2']));
   await writer.query('COMMIT');
+  await writer.end();
   const output = await run(shellBlocks(page, 'Cut over'));
   assert.match(output, /checksums of 2 tables match/);
   const sql = `INSERT INTO orders (item) VALUES ('new') RETURNING id > 42; SELECT count(*) FROM orders; TABLE log`;
   assert.equal(await platform.psql(sql, /^postgresql:.*$/m.exec(output)![0]), 't\n43\nlast');
+  assert.match(await run(shellBlocks(page, 'After the cutover')), /no write was found.*no longer watches/s);
   assert.deepEqual(await source.replicationObjects(), []);
 });
 

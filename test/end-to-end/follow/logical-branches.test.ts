@@ -139,9 +139,10 @@ test('a source table that loses its primary key stays writable while it is follo
 
 test('a cutover copies a table without a key, and makes the branch writable', async () => {
   await source.sql(`UPDATE events SET what = 'last'; ${ORDER}`);
-  await platform.cli(['follow', 'cutover', '--yes', 'prod']);
+  await platform.cli(['follow', 'cutover', '--yes', 'prod', '--watch', '1']);
   const uri = await prod.connectionString('prod');
   assert.equal(await platform.psql(`${ORDER}; TABLE events; SELECT to_regnamespace('strata_follow')`, uri), 'last');
+  await prod.until('the watch is over', (follow) => follow.is_slot_dropped === true);
   assert.deepEqual(await source.replicationObjects(), []);
   const log = readFileSync(join(platform.dataDir, 'logs', 'platform.log'), 'utf8').split('\n');
   assert.match(

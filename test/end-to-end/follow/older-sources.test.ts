@@ -84,6 +84,9 @@ void describe('a source that is older than any branch', slow(noPsql), () => {
       assert.match(await cli('follow', 'cutover', prod.id, '--yes', '--accept-notes'), /checksums of 4 tables match/);
       const moved = await prod.connectionString(prod.branchId);
       assert.equal(await platform.psql('SELECT email FROM customers', moved), 'a@example.com');
+      await source.sql(`UPDATE customers SET email = 'late@example.com'`);
+      assert.match(await cli('follow', 'late-writes', prod.id), /update public.customers .*late@example.com/);
+      await cli('follow', 'stop', prod.id, '--yes');
       await source.sql(`SELECT pg_create_physical_replication_slot('strata_left')`, 'postgres');
       psql(removalSql('strata_left'));
       assert.deepEqual(await source.replicationObjects(), []);

@@ -76,6 +76,7 @@ test('a child of a followed branch is current, writable, and isolated from produ
   await source.sql('ALTER SUBSCRIPTION feed DISABLE', 'postgres');
   await open.query('ROLLBACK');
   for (const name of prepared) await preparing.query(`ROLLBACK PREPARED ${name}`);
+  await Promise.all([open.end(), preparing.end()]);
 
   assert.equal(await valueOf(client, 'SELECT count(*) FROM orders'), '101');
   const insert = `INSERT INTO orders (item) VALUES (nextval('tickets')) RETURNING id > 101, item::int > 101`;
@@ -176,6 +177,7 @@ test('a cutover waits for the last write, and makes the branch writable with the
     api.api<{ table_count: number; notes: string[] }>('POST', `${follow.path}/follow/cutover`, {
       checksums: true,
       timeout_seconds: seconds,
+      watch_seconds: 0,
       accept_notes: accepted,
     });
   const open = await source.connect();
@@ -185,6 +187,7 @@ test('a cutover waits for the last write, and makes the branch writable with the
   await assert.rejects(cutOver(1, accepted), /the source still writes/);
   const result = cutOver(60, accepted);
   await open.query('COMMIT');
+  await open.end();
   const { table_count: tableCount, notes } = await result;
   assert.equal(tableCount, 1);
   assert.match(notes.join('\n'), /empty in the branch: shop.public.scratch\n.*app cannot read.*of_superuser/);

@@ -62,6 +62,11 @@ for (const method of ['logical', 'physical']) {
         for (const role of LOGINS) await assertSame(role, await uriOf(project, id, role));
       }
       await change();
+      await source.sql(
+        `SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+        WHERE backend_type = 'client backend' AND application_name = '' AND pid <> pg_backend_pid()`,
+        'postgres',
+      );
       const { logins } = await platform.cliJson<{ logins: Login[] }>(cutover(project, `ann=${PASSWORD}\n`));
       for (const role of LOGINS) {
         const login = logins.find((each) => each.role === role)!;

@@ -106,7 +106,7 @@ test(
     await inStore(`UPDATE pg_collation SET collversion = '1.1' WHERE collname = 'und-x-icu'`);
     const cutover = () => platform.cli(['follow', 'cutover', '--yes', 'whole', '--no-checksums', '--accept-notes']);
     const output = await failure(cutover());
-    assert.match(output, /ICU collator 1.1.*REINDEX public.tags_pkey/);
+    assert.match(output, /ICU collator 1.1.*first rebuild public.tags_pkey/);
     assert.doesNotMatch(output, /stop the application/);
     await source.sql(`UPDATE pg_database SET datcollate = 'xx_XX' WHERE datname = 'shop'`, 'postgres');
     assert.match(await failure(cutover()), /cannot cut over, because this machine lacks the locale xx_XX/);
@@ -115,7 +115,7 @@ test(
   },
 );
 
-test('only the children of the moments with a deviation get its warning', async () => {
+test('only the children of the moments with a deviation need to accept it', async () => {
   await using source = await FollowedSource.create();
   await source.sql('CREATE MATERIALIZED VIEW hidden AS SELECT random()', 'postgres');
   const run = async (...args: string[]): Promise<string> => {
@@ -128,13 +128,18 @@ test('only the children of the moments with a deviation get its warning', async 
     /cannot read these .*public.hidden/,
   );
   const warning = /warning: .* cannot read materialized view hidden/;
-  assert.match(await branches('create', 'first'), warning);
-  assert.match(await branches('reset', 'first', '--yes'), warning);
+  const assertAsks = async (...args: string[]): Promise<void> => {
+    const output = await failure(platform.cli(['branches', ...args, '--project', 'prod']));
+    assert.match(output, /not one moment of its source.*view hidden.*--accept-mixed-moments/s);
+    assert.match(await branches(...args, '--accept-mixed-moments'), warning);
+  };
+  await assertAsks('create', 'first');
+  await assertAsks('reset', 'first', '--yes');
   const then = new Date().toISOString();
   await source.sql('GRANT SELECT ON hidden TO app', 'postgres');
   await waitUntil(async () => !/hidden/.test(await run('follow', 'status', 'prod')), 'the view is copied');
   assert.doesNotMatch(await branches('create', 'exact'), warning);
-  assert.match(await branches('create', 'past', '--at', then), warning);
+  await assertAsks('create', 'past', '--at', then);
   await run('follow', 'stop', '--yes', 'prod');
 });
 

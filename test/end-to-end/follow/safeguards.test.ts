@@ -91,7 +91,17 @@ test('a cutover lists the objects that the branch lacks, and needs --accept-note
     assert.match(output, /--accept-notes/);
   }
   assert.equal((await prod.status()).state, 'following');
-  const { stderr } = await platform.cli(['follow', 'cutover', '--yes', 'prod', '--accept-notes', '--output', 'json']);
+  const { stderr } = await platform.cli([
+    'follow',
+    'cutover',
+    '--yes',
+    'prod',
+    '--accept-notes',
+    '--watch',
+    '0',
+    '--output',
+    'json',
+  ]);
   assert.match(stderr, /public.todos/);
   assert.equal(await platform.psql('SELECT count(*) FROM orders', await prod.connectionString('prod')), '4');
   assert.deepEqual(await source.replicationObjects(), []);
@@ -133,7 +143,7 @@ test('a physical follow moves to a promoted standby, and its cutover names unlog
   await platform.start();
   assert.match((await whole.status()).notes.join(), /has failed over/);
   await whole.applied(await write(standby));
-  const cutover = (option: string) => platform.cli(['follow', 'cutover', '--yes', 'whole', option]);
+  const cutover = (option: string) => platform.cli(['follow', 'cutover', '--yes', 'whole', '--watch', '0', option]);
   assert.match(await failure(cutover('--yes')), /has failed over.*--accept-notes/s);
   // The option accepts only the notes that the command has shown. The verification finds another one.
   const output = await failure(cutover('--accept-notes'));

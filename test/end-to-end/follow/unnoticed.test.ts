@@ -79,6 +79,7 @@ for (const [method, version] of [
         120_000,
       );
       await operator.query(`SELECT nextval('numbers'); COMMIT`);
+      await operator.end();
       assert.equal((await exited)[0], 0, output);
       assert.equal(await asWeb(project.branchId, BEHAVIOUR), expected);
       const next = `SELECT nextval(oid), relpersistence FROM pg_class WHERE relname = 'numbers'`;

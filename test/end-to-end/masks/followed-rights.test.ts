@@ -8,7 +8,7 @@ import { slow } from '../../extent.ts';
 import { FollowedSource, SOURCE_PASSWORD } from '../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { behaviourOf, TENANTS, TENANTS_SERVER } from '../../harness/masks/role-behaviour.ts';
-import { FollowedProject } from '../follow/followed-platform.ts';
+import { failure, FollowedProject } from '../follow/followed-platform.ts';
 
 const RULES = `
 databases:
@@ -59,7 +59,11 @@ void describe('copies of a followed branch', slow(), () => {
   async function assertLikeSource(branch: string, withRows = true): Promise<void> {
     const child = `child-${++childCount}`;
     await branches('create', child, '--parent', branch);
-    const uri = await prod.connectionString(child);
+    const uri = await prod.connectionString(child, '--role', 'stratadb_owner');
+    assert.match(
+      await failure(platform.cli(['connection-string', child, '--project', prod.id])),
+      /row-level security.*--role/,
+    );
     assert.deepEqual(
       await behaviourOf(await platform.connect(uri), withRows),
       await behaviourOf(await source.connect('postgres'), withRows),

@@ -15,6 +15,9 @@ export interface SourceOptions {
   readonly settings?: Readonly<Record<string, string>>;
 }
 
+// A cutover would otherwise wait for over a minute. The platforms that a test starts inherit the variable.
+process.env['STRATA_TEST_CUTOVER_SILENCE_MS'] ??= '0';
+
 /** Has characters that must be escaped in a URL. */
 export const SOURCE_PASSWORD = 'source s3cret@/x';
 

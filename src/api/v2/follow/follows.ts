@@ -5,6 +5,7 @@ import { described, enumOf, exactObject, list, map, nullable, record } from '../
 import { buildName, displayName, shortText } from '../request-values.ts';
 import type { RouteTable } from '../route.ts';
 import { amount, bytes, count, flag, lsn, text, time } from '../values.ts';
+import { cutoverWatch, lateWrite, WATCH_SECONDS_MAX } from './late-writes.ts';
 
 const method = enumOf(...FOLLOW_METHODS);
 const names = list(shortText, { maxItems: 1000 });
@@ -104,6 +105,7 @@ const follow = record(
     stop_reason: text,
     error: text,
     failing_since: time,
+    watch: described(cutoverWatch, 'What Strata has found in the source after the cutover'),
   },
 );
 export type Follow = Static<typeof follow>;
@@ -120,7 +122,7 @@ export type Login = Static<typeof login>;
 export const followRoutes = {
   'GET /follows': {
     action: 'project.read',
-    summary: 'List the branches that follow an outside Postgres',
+    summary: 'List the branches that follow an outside Postgres, or that watch it after a cutover',
     response: record({ follows: list(follow) }),
   },
   'POST /follows/check': {
@@ -147,6 +149,11 @@ export const followRoutes = {
     summary: 'Get the state of following',
     response: record({ follow }),
   },
+  'GET /projects/:project/follow/late_writes': {
+    action: 'platform.manage',
+    summary: 'List the rows that the source has written after the cutover, and that the branch lacks',
+    response: record({ follow, late_writes: list(lateWrite) }),
+  },
   'PATCH /projects/:project/follow': {
     action: 'platform.manage',
     summary: 'Change the address or the credentials of the source, or the load on it',
@@ -161,11 +168,15 @@ export const followRoutes = {
   },
   'POST /projects/:project/follow/cutover': {
     action: 'platform.manage',
-    summary: 'Wait until the source stops writing, verify the branch, and make it writable',
+    summary: "Wait until the source's application has stopped, verify the branch, and make it writable",
     body: nullable(
       exactObject({
         checksums: flag,
         timeout_seconds: { ...count, minimum: 1, maximum: 86_400 },
+        watch_seconds: described(
+          { ...count, maximum: WATCH_SECONDS_MAX },
+          'How long Strata keeps the slot afterwards, to report later writes. The default is one hour.',
+        ),
         passwords: described(
           map({ ...shortText, minLength: 1 }, { maxProperties: 1000 }),
           'The passwords that login roles get, by role. A role without a password gets a random one.',
@@ -183,7 +194,9 @@ export const followRoutes = {
   },
   'DELETE /projects/:project/follow': {
     action: 'platform.manage',
-    summary: 'Stop following, and make the branch writable. During the first copy, this deletes the project.',
+    summary:
+      'Stop following, and make the branch writable. During the first copy, this deletes the project. ' +
+      'After a cutover, it ends the watch for later writes.',
     response: record({ follow, left_in_source: list(leftover), is_project_deleted: flag }),
   },
 } satisfies RouteTable;

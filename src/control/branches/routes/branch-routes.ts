@@ -16,7 +16,7 @@ import { rejectSharedDefault } from '../shared-passwords.ts';
 import { sizeLimits } from '../../endpoints/compute-size.ts';
 import { assertSizeAllowed } from '../../quotas/compute-quotas.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
-import { sourceWarnings } from '../../follow/deviations.ts';
+import { sourceWarnings } from '../source-moments.ts';
 import { rejectUnsupportedFields, branchCreateFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';
 import * as shapes from '../../routes/shapes.ts';

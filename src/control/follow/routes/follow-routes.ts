@@ -1,10 +1,9 @@
 /** API routes for following an outside Postgres. Only admins can make Strata connect to an address. */
 import type { Follow } from '../../../api/v2/follow/follows.ts';
+import { WATCH_SECONDS_DEFAULT } from '../../../api/v2/follow/late-writes.ts';
 import { StrataError } from '../../../base/errors.ts';
-import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
 import { DEFAULT_ROLE_NAME } from '../../core/identifiers.ts';
-import { describeFollow } from '../follow-status.ts';
-import type { FollowRow } from '../../metadata/metadata.ts';
+import { describeFollow, describeFollowFor } from '../follow-status.ts';
 import { remoteHostOf, whileConnected } from '../../routes/answers.ts';
 import { requireAccepted } from '../../core/consent.ts';
 import { noteRisks } from '../follows.ts';
@@ -20,19 +19,11 @@ export function registerFollows({ serve, control }: ApiScope): void {
   const { follows } = control;
   const current = (projectId: string): Follow => describeFollow(control, follows.get(projectId));
 
-  /** Errors can quote the source's rows, so they and its address are only for callers who may read the branch. */
-  const shown = (row: FollowRow, access: Access): Follow => {
-    const follow = describeFollow(control, row);
-    if (access.seesErrorsOf(row.project_id, row.branch_id)) return follow;
-    const { source: _, error, ...rest } = follow;
-    return { ...rest, notes: [], ...(error !== undefined && { error: HIDDEN_ERROR }) };
-  };
-
   serve('GET /follows', ({ access }) => ({
     follows: follows
-      .list()
+      .listWithWatched()
       .filter((row) => access.mayOnProject('project.read', row.project_id) && access.sees(row.branch_id))
-      .map((row) => shown(row, access)),
+      .map((row) => describeFollowFor(control, row, access)),
   }));
 
   serve('POST /follows/check', async ({ body }) => ({ check: await follows.check(body.follow) }));
@@ -49,7 +40,14 @@ export function registerFollows({ serve, control }: ApiScope): void {
   serve('GET /projects/:project/follow', ({ params, access }) => {
     const row = follows.get(params.project);
     access.requireOnBranch('branch.read', row.project_id, row.branch_id);
-    return { follow: shown(row, access) };
+    return { follow: describeFollowFor(control, row, access) };
+  });
+
+  serve('GET /projects/:project/follow/late_writes', async ({ params, access }) => {
+    access.requireOnBranch('branch.connect', params.project, follows.get(params.project).branch_id);
+    await follows.readLateWrites(params.project);
+    const writes = follows.reconciler.lateWrites.writesOf(follows.get(params.project));
+    return { follow: current(params.project), late_writes: writes };
   });
 
   serve('PATCH /projects/:project/follow', async ({ params, body }) => {
@@ -69,7 +67,8 @@ export function registerFollows({ serve, control }: ApiScope): void {
     // Cancel the cutover if the client disconnects. Otherwise it could complete later, when the source happens to have
     // no writes.
     const signal = whileConnected(reply, new StrataError('conflict', 'the cutover was cancelled'));
-    const options = { comparesChecksums: checksums, timeoutMs: seconds * 1000 };
+    const watchMs = 1000 * (body?.watch_seconds ?? WATCH_SECONDS_DEFAULT);
+    const options = { comparesChecksums: checksums, timeoutMs: seconds * 1000, watchMs };
     const setPasswords = await prepareLogins(control, params.project, new Map(Object.entries(passwords)));
     const { left, tableCount, notes } = await follows.cutover(params.project, options, signal);
     const warnings = [BYPASS_WARNING];
@@ -79,6 +78,7 @@ export function registerFollows({ serve, control }: ApiScope): void {
       warnings.push(`could not give the roles their connection strings (${error.message}): ${hint}`);
       return [];
     });
+    await follows.readLateWrites(params.project);
     return { follow: current(params.project), left_in_source: left, table_count: tableCount, notes, logins, warnings };
   });
 

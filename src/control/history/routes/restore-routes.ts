@@ -1,6 +1,6 @@
 /** The routes that restore or reset a branch in place, and those that delete and recover one. */
 import { StrataError } from '../../../base/errors.ts';
-import { sourceWarnings } from '../../follow/deviations.ts';
+import { sourceWarnings } from '../../branches/source-moments.ts';
 import { resetSchema, schemaSourceOf } from '../schema-resets.ts';
 import { rejectUnsupportedFields, schemaResetFields } from '../../routes/request-fields.ts';
 import type { ApiScope } from '../../routes/serve.ts';

@@ -135,7 +135,7 @@ test('the source ends the transactions of a frozen process, but not the long one
     await untilBackends(2, `wait_event = 'ClientWrite'`);
     child.kill('SIGSTOP');
     await migrate('TRUNCATE wanted');
-    await untilBackends(0, `application_name = 'frozen' AND state <> 'idle'`);
+    await untilBackends(0, `application_name ~ 'frozen' AND state <> 'idle'`);
   } finally {
     child.kill('SIGKILL');
   }

@@ -70,6 +70,12 @@ export function isTruncation(bytes: Buffer): boolean {
   return has(bytes, nextColon(bytes, TABLES_AT), ': TRUNCATE:');
 }
 
+/** It also works on the beginning of a change. */
+export function operationOf(bytes: Buffer): Change['kind'] {
+  const at = nextColon(bytes, TABLES_AT) + 2;
+  return bytes.toString('latin1', at, nextColon(bytes, at)).toLowerCase() as Change['kind'];
+}
+
 /** Returns a change that only names the tables of the given one. */
 export function withoutRow(bytes: Buffer): Buffer {
   return Buffer.concat([bytes.subarray(0, nextColon(bytes, TABLES_AT)), Buffer.from(': OMITTED:')]);

@@ -4,9 +4,9 @@
  * rolled back.
  */
 import { type Client, DatabaseError, escapeLiteral } from 'pg';
-import { listed } from '../api/settings/upgrade-notes.ts';
-import { StrataError } from '../base/errors.ts';
-import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
+import { listed } from '../../api/settings/upgrade-notes.ts';
+import { StrataError } from '../../base/errors.ts';
+import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 import { returnIfFound, runAsOwner } from './owner-checks.ts';
 
 const INTEGRITY_VIOLATION_CLASS = '23';
