@@ -48,5 +48,7 @@ delete-database:
   environment:
     name: database/mr-$CI_MERGE_REQUEST_IID
     action: stop
+  variables:
+    GIT_STRATEGY: none # The merge may have deleted the Git branch.
   script:
     - strata branches delete "$BRANCH" --if-exists --now --yes

@@ -132,8 +132,8 @@ async function runGitlabJob(name: string, forgeOrigin: string) {
     before_script: setup = [],
     script = [],
     after_script: cleanup = [],
-    variables,
   } = { ...gitlab['.database']!, ...gitlab[name] };
+  const variables = { ...gitlab['.database']!.variables, ...gitlab[name]!.variables };
   const environment = {
     STRATA_API_URL: `${origin}/`,
     NODE_EXTRA_CA_CERTS: join(project, 'root.pem'),
