@@ -175,7 +175,8 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     const { metadata } = this.#options;
     const isChanged = metadata.transaction(() => {
       if (!change()) return false;
-      for (const { name } of nodes) {
+      for (const { name, holder } of nodes) {
+        if (holder.sinceMs > this.#revokedUntilMs) new Settings(metadata).set('revoked-until', String(holder.sinceMs));
         metadata.run(db.deleteFrom('placements').where('node_id', '=', name));
         metadata.run(db.deleteFrom('nodes').where('id', '=', name));
       }
@@ -235,8 +236,13 @@ export class LinkServer extends EventEmitter<LinkEvents> {
     return { ...(await this.#enrollmentOf(node)), orders, roster: this.#roster() };
   }
 
+  /** The latest enrollment of a removed node. Another leader may have dated it, with a clock that was ahead. */
+  get #revokedUntilMs(): number {
+    return Number(new Settings(this.#options.metadata).get('revoked-until') ?? 0);
+  }
+
   #roster(): Roster {
-    const atMs = Date.now();
+    const atMs = Math.max(Date.now(), this.#revokedUntilMs);
     this.#rosterAtMs = Math.max(this.#rosterAtMs, atMs);
     return { atMs, nodes: Object.fromEntries(this.nodes().map(({ holder }) => [holder.name, holder.sinceMs])) };
   }

@@ -51,6 +51,22 @@ test("a removed node's tokens stop working at once, also on open connections and
   }
 });
 
+test('a node is revoked although the leader that enrolled it had a clock that was ahead', async () => {
+  await using cluster = await startLinkServer();
+  const [safekeeper, agent] = [await cluster.dial('safekeeper'), await cluster.dial('agent')];
+  await Promise.all([safekeeper.welcome, agent.welcome]);
+  const node = cluster.server.nodes('agent')[0]!;
+  node.row = { ...node.row, created_at: Date.now() + 3_600_000 };
+  const { write } = await cluster.issuer.timelineTokens('a', node.holder);
+  cluster.server.remove([node]);
+  await cluster.server.revoked();
+  await assert.rejects(safekeeper.identity.verify(write), /revoked/);
+  const successor = await cluster.dial('agent');
+  await successor.welcome;
+  await cluster.server.revoked();
+  await safekeeper.identity.verify(successor.identity.token);
+});
+
 test("storage rejects a deleted compute pod's tokens at once", async () => {
   await using cluster = await startLinkServer();
   const [safekeeper, pod] = [await cluster.dial('safekeeper'), await cluster.dial('agent')];

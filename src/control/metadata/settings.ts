@@ -42,6 +42,7 @@ export type SettingName =
   | 'rebuilt-logs'
   | `repair-scripts-${string}`
   | 'replaced-at'
+  | 'revoked-until'
   | 'loaded-backup'
   | 'recovered-generation'
   | `recovered-lsn-${string}`
