@@ -44,7 +44,9 @@ export function sourceSteps(
     configure: async (client) => {
       if (accessAtCutover !== undefined && !isCopy) {
         const { rows } = await client.query<{ access: Access }>(`SELECT ${ACCESS} AS access`);
-        await client.query(undoLockouts(accessAtCutover, rows[0]!.access).join(' '));
+        // This host's clock cannot tell what has expired in the source, so each earlier VALID UNTIL is undone.
+        const roles = rows[0]!.access.roles.map((role) => ({ ...role, isExpired: true }));
+        await client.query(undoLockouts(accessAtCutover, { ...rows[0]!.access, roles }).join(' '));
       }
       await allow(client, Object.keys(settings));
       return storeSettings(client, settings, settable);

@@ -81,3 +81,11 @@ function settingValue(name: string, value: string): string {
   const names = value.match(/"(?:[^"]|"")*"|[^\s,"]+/g) ?? [''];
   return names.map((each) => escapeLiteral(each.replace(/^"(.*)"$/s, '$1').replaceAll('""', '"'))).join(', ');
 }
+
+/** Returns SQL for a hash of a text, in any encoding. It replaces `md5()`, which fails in FIPS mode. */
+export function digestSql(text: string): string {
+  return `left(encode(sha256(decode(replace(${text}, chr(92), repeat(chr(92), 2)), 'escape')), 'hex'), 32)`;
+}
+
+/** True for a row of pg_roles whose password has expired or is about to, on the server's own clock. */
+export const IS_EXPIRED = `coalesce(rolvaliduntil < clock_timestamp() + interval '1 min', false)`;

@@ -4,6 +4,7 @@
  * objects, and the code that would run later. It has no OIDs of new objects, because those differ between the two runs.
  */
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
+import { digestSql } from '../../postgres/sql-text.ts';
 
 export interface StepResult {
   readonly xid: string;
@@ -37,7 +38,7 @@ const OBJECTS = [
   `(name, rulename, ev_enabled)::text FROM pg_rewrite JOIN relations r ON r.oid = ev_class`,
   `(name, polname, polcmd, polpermissive, polroles, pg_get_expr(polqual, r.oid), pg_get_expr(polwithcheck, r.oid))::text
     FROM pg_policy JOIN relations r ON r.oid = polrelid`,
-  `(oid::regprocedure, proowner, proacl, prosecdef, proconfig, md5(prosrc))::text
+  `(oid::regprocedure, proowner, proacl, prosecdef, proconfig, ${digestSql('prosrc')})::text
     FROM pg_proc WHERE ${IS_CREATED} AND pronamespace IN (SELECT oid FROM schemas)`,
   `(oid::regtype, typowner, typacl)::text
     FROM pg_type WHERE ${IS_CREATED} AND typnamespace IN (SELECT oid FROM schemas)`,

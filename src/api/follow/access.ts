@@ -2,12 +2,17 @@
  * Describes who may connect to a cluster and write there. A lockout is a loss of such access, by which an operator
  * stops an application for a cutover.
  */
-import { literal, quoteName } from '../../postgres/sql-text.ts';
+import { IS_EXPIRED, literal, quoteName } from '../../postgres/sql-text.ts';
 
 export interface Access {
   /** The login roles. */
   readonly logins: readonly string[];
-  readonly roles: readonly { readonly name: string; readonly limit: number; readonly validUntil: string }[];
+  readonly roles: readonly {
+    readonly name: string;
+    readonly limit: number;
+    readonly validUntil: string;
+    readonly isExpired: boolean;
+  }[];
   readonly databases: readonly { readonly name: string; readonly limit: number; readonly grantees: string[] }[];
   /** The stored values of `READ_ONLY`. Null stands for all roles or all databases. */
   readonly readOnly: readonly {
@@ -21,8 +26,6 @@ export const READ_ONLY = 'default_transaction_read_only';
 export const IS_READ_ONLY = new RegExp(`^${READ_ONLY}=(?:on|t|y|1)`, 'i');
 /** After this time, a lockout is taken to be permanent, and has no note. */
 export const LOCKOUT_NOTE_MS = 24 * 3_600_000;
-/** The source's clock can be ahead, and VALID UNTIL 'now' must still count. */
-const CLOCK_MARGIN_MS = 60_000;
 
 const list = (query: string): string => `(SELECT coalesce(json_agg(q), '[]') FROM (${query}) AS q)`;
 
@@ -35,7 +38,8 @@ export const READ_ONLY_SETTINGS = list(`SELECT pg_get_userbyid(nullif(setrole, 0
 /** An expression of the type `Access`. Any role can evaluate it, in any database. */
 export const ACCESS = `json_build_object(
   'logins', ARRAY(SELECT rolname FROM pg_roles WHERE rolcanlogin ORDER BY 1),
-  'roles', ${list(`SELECT rolname AS name, rolconnlimit AS limit, coalesce(rolvaliduntil, 'infinity') AS "validUntil"
+  'roles', ${list(`SELECT rolname AS name, rolconnlimit AS limit, coalesce(rolvaliduntil, 'infinity') AS "validUntil",
+      ${IS_EXPIRED} AS "isExpired"
     FROM pg_roles ORDER BY 1`)},
   'databases', ${list(`SELECT datname AS name, datconnlimit AS limit,
       ARRAY(SELECT coalesce(pg_get_userbyid(nullif(grantee, 0)), 'public')
@@ -43,8 +47,10 @@ export const ACCESS = `json_build_object(
     FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1`)},
   'readOnly', ${READ_ONLY_SETTINGS})`;
 
-export function isExpired(validUntil: string): boolean {
-  return validUntil === '-infinity' || Date.parse(validUntil) < Date.now() + CLOCK_MARGIN_MS;
+/** Compares two values of VALID UNTIL. A password that expires as planned keeps its value, and is no lockout. */
+export function isEarlier(validUntil: string, before: string): boolean {
+  const timeOf = (text: string): number => (text === '-infinity' ? -Infinity : Date.parse(text));
+  return timeOf(validUntil) < (Number.isNaN(timeOf(before)) ? Infinity : timeOf(before));
 }
 
 /** Returns the statements that undo the lockouts since `before`. */
@@ -66,12 +72,13 @@ export function lockoutNote(statements: readonly string[]): string[] {
 function* ofRoles(before: Access, now: Access): Generator<string> {
   const [couldLogIn, canLogIn] = [new Set(before.logins), new Set(now.logins)];
   const roles = new Map(now.roles.map((role) => [role.name, role]));
-  for (const { name, limit, validUntil } of before.roles) {
+  for (const { name, limit, validUntil, isExpired } of before.roles) {
     const [role, alter] = [roles.get(name), `ALTER ROLE ${quoteName(name)}`];
     if (role === undefined || !couldLogIn.has(name)) continue;
     if (!canLogIn.has(name)) yield `${alter} LOGIN;`;
     if (role.limit === 0 && limit !== 0) yield `${alter} CONNECTION LIMIT ${Number(limit)};`;
-    if (isExpired(role.validUntil) && !isExpired(validUntil)) yield `${alter} VALID UNTIL ${literal(validUntil)};`;
+    if (role.isExpired && !isExpired && isEarlier(role.validUntil, validUntil))
+      yield `${alter} VALID UNTIL ${literal(validUntil)};`;
   }
 }
 

@@ -9,6 +9,7 @@ import type { RoleLogin } from '../../api/wake.ts';
 import { DISCARDED_VERIFIER } from '../../postgres/auth/passwords.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
 import { SerialClient } from '../../postgres/serial-client.ts';
+import { digestSql } from '../../postgres/sql-text.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { ADMIN_ROLE } from '../process/settings.ts';
 
@@ -243,6 +244,7 @@ const DEFAULT_ROLE = `
    WHERE setting LIKE 'role=%' AND target.rolname = substr(setting, 6)::name
      AND pg_has_role(r.oid, target.oid,
                      CASE WHEN current_setting('server_version_num')::int < 160000 THEN 'MEMBER' ELSE 'SET' END)`;
+const SETTINGS_TEXT = `string_agg(concat(s, (${DEFAULT_ROLE})), ';' ORDER BY setdatabase, setrole)`;
 
 /**
  * Selects what a login needs to know about a role and a database. `dathasloginevt` is read through to_jsonb, because
@@ -253,7 +255,7 @@ const ROLE_QUERY = `
          coalesce(rolvaliduntil BETWEEN now() AND now() + interval '2 s', false) AS expires_soon,
          coalesce(rolcanlogin AND datallowconn AND has_database_privilege(r.oid, d.oid, 'CONNECT'), false)
            AS is_admitted,
-         (SELECT coalesce(md5(string_agg(concat(s, (${DEFAULT_ROLE})), ';' ORDER BY setdatabase, setrole)), '')
+         (SELECT coalesce(${digestSql(SETTINGS_TEXT)}, '')
             FROM pg_db_role_setting AS s WHERE setrole IN (0, r.oid) AND setdatabase IN (0, d.oid)) AS settings_id,
          r.oid AS role_oid, d.oid AS database_oid, ARRAY[rolconnlimit, datconnlimit] AS connection_limits,
          coalesce(to_jsonb(d) ->> 'dathasloginevt' = 'true', false) AS has_login_triggers,

@@ -13,6 +13,7 @@ import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Logger } from '../../base/log.ts';
+import { digestSql } from '../../postgres/sql-text.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import type { AdminSessions } from './admin-sessions.ts';
 import { findDueTables } from './due-tables.ts';
@@ -63,7 +64,7 @@ const DATABASES_QUERY = `
   SELECT oid, datname AS name, nears_wraparound,
          concat_ws(' ', changes, age(datfrozenxid) / 10000, mxid_age(datminmxid) / 1000, settings) AS version
     FROM pg_database,
-         (SELECT md5(string_agg(setting, ' ' ORDER BY name)) AS settings FROM pg_settings
+         (SELECT ${digestSql("string_agg(setting, ' ' ORDER BY name)")} AS settings FROM pg_settings
            WHERE name LIKE 'autovacuum%' AND name <> 'autovacuum_naptime') AS server,
          LATERAL (SELECT sum(pg_stat_get_db_tuples_inserted(id) + pg_stat_get_db_tuples_updated(id)
                              + pg_stat_get_db_tuples_deleted(id)) AS changes

@@ -11,6 +11,7 @@ const CONFIGURATION = [
   ...['ld.so.cache', 'alternatives', 'localtime', 'locale.alias', 'passwd', 'group', 'nsswitch.conf'],
   ...['hosts', 'host.conf', 'resolv.conf', 'gai.conf', 'services', 'krb5.conf', 'odbcinst.ini'],
   ...['ssl/certs', 'ssl/openssl.cnf', 'pki/tls/certs', 'pki/tls/openssl.cnf', 'pki/ca-trust', 'crypto-policies'],
+  ...['system-fips', 'ssl/fipsmodule.cnf', 'pki/tls/fips_local.cnf', 'pki/tls/openssl.d'],
 ].map((name) => join('/etc', name));
 /** These programs replace their resolv.conf, so a rule for the file would not last. */
 const RESOLVERS = ['/run/systemd/resolve', '/run/resolvconf'];
@@ -21,6 +22,7 @@ const USER_DATABASES = [
 ];
 const KERNEL = [
   ...['/proc/meminfo', '/proc/cpuinfo', '/proc/stat', '/proc/loadavg'],
+  '/proc/sys/crypto/fips_enabled', // OpenSSL silently leaves FIPS mode off if it cannot read this.
   ...['/sys/devices/system', '/sys/kernel/mm', '/dev/urandom', '/dev/random', '/dev/zero'],
 ];
 /** The directories of a build, beside its bin directory. */

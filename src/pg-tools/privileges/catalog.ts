@@ -4,7 +4,7 @@
  */
 import type { Client } from 'pg';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
-import { arrayLiteral } from '../../postgres/sql-text.ts';
+import { arrayLiteral, digestSql, IS_EXPIRED } from '../../postgres/sql-text.ts';
 import { list } from '../schema/catalog.ts';
 
 export type Query = <Row>(sql: string) => Promise<Row[]>;
@@ -25,6 +25,7 @@ export interface Role {
   readonly bypassesPolicies: boolean;
   readonly connectionLimit: number;
   readonly validUntil: string;
+  readonly isExpired: boolean;
 }
 
 export interface Membership {
@@ -161,7 +162,7 @@ export const ROLES_QUERY = `SELECT current_setting('server_version_num')::int / 
       rolcreaterole AS "createsRoles", rolcreatedb AS "createsDatabases", rolcanlogin AS "canLogIn",
       rolreplication AS replicates, rolbypassrls AS "bypassesPolicies", rolconnlimit AS "connectionLimit",
       coalesce(to_char(rolvaliduntil AT TIME ZONE 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"'), rolvaliduntil::text,
-        'infinity') AS "validUntil"
+        'infinity') AS "validUntil", ${IS_EXPIRED} AS "isExpired"
     FROM pg_roles WHERE rolname !~ '^pg_' ORDER BY oid`)} AS roles,
   ${list(`SELECT g.rolname AS role, r.rolname AS member, admin_option AS admin,
       CASE WHEN grantor <> 10 AND options ? 'set_option' THEN ${nameOf('grantor')} END AS grantor,
@@ -250,7 +251,7 @@ function objectsQuery({ major, excludedSchemas, builtIns = [] }: ObjectScope): s
       SELECT oid, nspname FROM pg_namespace WHERE nspname = 'pg_catalog'
         OR nspname !~ '^pg_' AND nspname <> ALL (${arrayLiteral(['information_schema', ...excludedSchemas])})
     ), objects AS MATERIALIZED (
-      SELECT o.*, lists.*, md5(acl::text) AS acl_key, md5(initial::text) AS initial_key
+      SELECT o.*, lists.*, ${digestSql('acl::text')} AS acl_key, ${digestSql('initial::text')} AS initial_key
       FROM (${selects.join('\nUNION ALL ')}) AS o (catalog, classid, oid, owner, own, standard)
         LEFT JOIN pg_init_privs ON classoid = classid AND objoid = oid AND objsubid = 0
           AND (catalog, oid) <> ('pg_namespace', 2200),

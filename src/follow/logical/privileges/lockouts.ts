@@ -5,7 +5,7 @@
 import {
   allowWrites,
   IS_READ_ONLY,
-  isExpired,
+  isEarlier,
   LOCKOUT_NOTE_MS,
   lockoutNote,
   READ_ONLY,
@@ -74,16 +74,17 @@ export function lockoutNotes({ permits = [], names }: StoredPrivileges, database
 function lostPermits(source: Privileges, previous: readonly Permit[]): Permit[] {
   const [held, names] = [new Set(permitsOf(source).map(keyOf)), namesOf(source)];
   const isHeld = (permit: Permit): boolean => held.has(keyOf(permit)) || held.has(keyOf({ ...permit, oid: 0 }));
-  // A password that expires as planned is no lockout.
-  return previous.filter((each) => names.has(each.oid) && !isHeld(each) && !isExpired(each.validUntil ?? 'infinity'));
+  const isPlanned = ({ oid, validUntil }: Permit): boolean =>
+    validUntil !== undefined && !isEarlier(source.roles.find((role) => role.oid === oid)!.validUntil, validUntil);
+  return previous.filter((each) => names.has(each.oid) && !isHeld(each) && !isPlanned(each));
 }
 
 function permitsOf(source: Privileges): Permit[] {
   const readOnly = source.settings.filter(({ config }) => config.startsWith(`${READ_ONLY}=`));
-  const ofRole = ({ oid, name, canLogIn, connectionLimit: limit, validUntil }: Role): Permit[] => [
+  const ofRole = ({ oid, name, canLogIn, connectionLimit: limit, validUntil, isExpired }: Role): Permit[] => [
     ...(canLogIn ? [{ oid, kind: 'login' as const }] : []),
     ...(limit === 0 ? [] : [{ oid, kind: 'limit' as const, limit }]),
-    ...(isExpired(validUntil) ? [] : [{ oid, kind: 'password' as const, validUntil }]),
+    ...(isExpired ? [] : [{ oid, kind: 'password' as const, validUntil }]),
     ...(['write', 'writeHere'] as const)
       .map((kind) => ({
         oid,
