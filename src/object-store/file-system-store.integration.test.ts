@@ -25,7 +25,12 @@ testObjectStore('file system', {
   open: async () => {
     const directory = mkdtempSync(join(tmpdir(), 'strata-objects-'));
     const store = await FileSystemStore.open(join(directory, 'made', 'by-open'));
-    return { store, close: async () => rmSync(directory, { recursive: true }) };
+    const plant = async (key: string): Promise<void> => {
+      const path = join(store.description, key);
+      if (/(^|\/)$/.test(key)) mkdirSync(path, { recursive: true });
+      else writeFileSync(path, '');
+    };
+    return { store, plant, close: async () => rmSync(directory, { recursive: true }) };
   },
   largeSizeBytes: 3 * 1024 * 1024 + 17,
   propertyRuns: 15,

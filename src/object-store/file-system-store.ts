@@ -38,6 +38,7 @@ import {
   checkName,
   checkPrefix,
   checkRange,
+  isName,
   LIST_LIMIT,
   ObjectStoreError,
   withDeadline,
@@ -390,7 +391,7 @@ export class FileSystemStore implements ObjectStore {
       // Skip `.partial`, and the directory of a disk's root that only the superuser can read.
       if (name.startsWith('.') || name === 'lost+found/') continue;
       if (!entry.endsWith('/')) {
-        if (name > after && name.startsWith(prefix)) yield name;
+        if (name > after && name.startsWith(prefix) && isName(name)) yield name;
       } else if ((name.startsWith(prefix) || prefix.startsWith(name)) && (name > after || after.startsWith(name))) {
         yield* this.#walk(name, prefix, after);
       }

@@ -6,12 +6,18 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { crc32 } from 'node:zlib';
 import fc from 'fast-check';
-import { isObjectError, listAll, ObjectStoreError } from './object-store.ts';
+import { ObjectSeries } from './object-series.ts';
+import { isObjectError, listAll, ObjectStoreError, storeTimeMs } from './object-store.ts';
 import type { ObjectStore } from './object-store.ts';
 
 export interface ContractSubject {
   /** Opens an empty store. */
-  open(): Promise<{ readonly store: ObjectStore; close(): Promise<void> }>;
+  open(): Promise<{
+    readonly store: ObjectStore;
+    close(): Promise<void>;
+    /** Adds an empty entry as another program would. A key that is empty or ends with a slash is a folder. */
+    plant?(key: string): Promise<void>;
+  }>;
   /** An object size that is large enough for the store under test to transfer it in several pieces. */
   readonly largeSizeBytes: number;
   readonly propertyRuns: number;
@@ -250,6 +256,47 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
       assert.deepEqual(await namesOf(store, 'many/'), []);
     });
 
+    test('the entries of copy tools are not listed, and make no page short', async (context) => {
+      if (opened.plant === undefined) return context.skip('this store wraps another');
+      const names = ['marked/a/b/1', 'marked/a/b/2', 'marked/c/3'];
+      for (const name of names) await store.put(name, Buffer.from('x'));
+      const folders = ['', 'marked/', 'marked/a/', 'marked/a/b/', 'marked/b/', 'marked/c/', 'marked/d/'];
+      for (const key of [...folders, 'marked/.bzEmpty', 'marked/a_$folder$', 'marked/b/.keep']) await opened.plant(key);
+      for (const limit of [1, 2, 3, 4]) {
+        const { objects } = await store.list('marked/', { limit });
+        assert.deepEqual(objects.map(({ name }) => name), names.slice(0, limit)); // prettier-ignore
+        assert.deepEqual(await Array.fromAsync(listAll(store, 'marked/', { limit }), ({ name }) => name), names);
+      }
+      assert.equal((await store.list('', { limit: 1 })).objects.length, 1);
+      assert.deepEqual(await store.list('marked/b/', { limit: 1 }), { objects: [], next: undefined });
+      await rejectsWith(store.head('marked/b'), 'not-found');
+    });
+
+    test('a series overwrites no object, leaves few, and continues the object of an earlier release', async () => {
+      const read = async () => (await new ObjectSeries(store, 'series/value').read()).map(String);
+      assert.deepEqual(await read(), []);
+      for (const name of ['series/value', 'series/value-1']) await store.put(name, Buffer.from('earlier'));
+      assert.deepEqual(await read(), ['earlier']);
+      const newest = new Set<string>();
+      for (const count of [7, 2]) {
+        const series = new ObjectSeries(store, 'series/value');
+        for (let index = 0; index < count; index++) {
+          await series.write(Buffer.from(`${count} ${index}`));
+          newest.add((await store.list('series/value.', { limit: 1 })).objects[0]!.name);
+        }
+        assert.deepEqual(await read(), [`${count} ${count - 1}`]);
+      }
+      assert.equal(newest.size, 9);
+      assert.deepEqual(await namesOf(store, 'series/'), ['series/value-1', ...[...newest].slice(-6).reverse()]);
+    });
+
+    test('the store tells its time, and looks for unfinished puts with any credentials', async () => {
+      await store.put('dated/object', Buffer.from('x'));
+      assert.ok((await storeTimeMs(store)) >= (await store.head('dated/object')).modifiedMs);
+      assert.deepEqual(await namesOf(store, 'trial'), []);
+      assert.equal(await store.removeUnfinished(3_600_000), 0);
+    });
+
     test('after random operations, reads and listings match an in-memory model', async () => {
       // Generate directory names that end in `d` and file names that end in `f`. An object's name is then never also
       // the directory of another object.
@@ -322,7 +369,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
             const page = await store.list(prefix, { after: root + each.name, limit: each.limit });
             const rest = expected.filter((one) => one > root + each.name);
             assert.deepEqual(page.objects.map((object) => object.name), rest.slice(0, each.limit)); // prettier-ignore
-            assert.equal(page.next !== undefined, rest.length > each.limit);
+            if (rest.length !== each.limit) assert.equal(page.next !== undefined, rest.length > each.limit);
           }
         }
       });

@@ -7,6 +7,8 @@
  * - *Read after write.* A get, head or list that starts after a put or delete has resolved sees its effect.
  * - *Ordered listings.* Names are listed in ascending byte order. A paginated listing is not a snapshot: a name that
  *   exists throughout is listed exactly once, and a name that is put or deleted meanwhile may or may not be listed.
+ * - *Full pages.* Only the last page of a listing is short or empty. Entries without a valid name, such as the folder
+ *   markers of a copy tool, are never listed.
  * - *Lost responses.* A put or delete that failed with a transient error, a timeout or an abort may have taken effect,
  *   or may still do so. It is safe to repeat either with the same bytes. But a delayed attempt can overwrite a newer
  *   put of the same name, so **the content of a name should never change**. Write each new version under a new name.
@@ -15,6 +17,7 @@
  * name at most 900 (S3 allows 1,024 including the prefix). Such names are portable across all stores and file systems.
  * A name must not also be the directory of another name, such as `a` and `a/b`.
  */
+import { randomUUID } from 'node:crypto';
 import type { Transform } from 'node:stream';
 import { StrataError } from '../base/errors.ts';
 import type { ErrorCode } from '../base/errors.ts';
@@ -77,7 +80,7 @@ export interface ListOptions extends CallOptions {
 export interface ListedObject {
   readonly name: string;
   readonly sizeBytes: number;
-  /** When the object was written, by the store's clock, with a precision of one second. */
+  /** When the object was written, to the second. It is on the store's clock: compare it only with `storeTimeMs`. */
   readonly modifiedMs: number;
 }
 
@@ -192,15 +195,21 @@ export function isObjectError(error: unknown, kind: ObjectErrorKind): error is O
 
 export const LIST_LIMIT = 1000;
 export const NAME_LENGTH_MAX = 900;
+/** Objects whose names begin with this only probe the store. They can be deleted. */
+export const TRIAL_NAME = 'trial';
 const TIMER_MAX_MS = 2 ** 31 - 1;
 const SEGMENT_LENGTH_MAX = 255;
 const NAME = /^[A-Za-z0-9_][A-Za-z0-9._-]*(?:\/[A-Za-z0-9_][A-Za-z0-9._-]*)*$/;
 const PREFIX = /^(?:[A-Za-z0-9_][A-Za-z0-9._-]*(?:\/[A-Za-z0-9_][A-Za-z0-9._-]*)*\/?)?$/;
 
+export function isName(name: string): boolean {
+  if (!NAME.test(name) || name.length > NAME_LENGTH_MAX) return false;
+  return name.split('/').every((segment) => segment.length <= SEGMENT_LENGTH_MAX);
+}
+
 /** Throws `rejected` unless `name` is a valid object name. */
 export function checkName(name: string): void {
-  const isName = NAME.test(name) && name.length <= NAME_LENGTH_MAX;
-  if (isName && name.split('/').every((segment) => segment.length <= SEGMENT_LENGTH_MAX)) return;
+  if (isName(name)) return;
   throw new ObjectStoreError('rejected', `${JSON.stringify(name)} is not a valid object name`);
 }
 
@@ -233,6 +242,15 @@ export async function* listAll(
     if (page.next === undefined) return;
     after = page.next;
   }
+}
+
+/** Returns the time on the clock that dates the store's objects. It writes and deletes an object. */
+export async function storeTimeMs(store: ObjectStore, options?: CallOptions): Promise<number> {
+  const name = `${TRIAL_NAME}-${randomUUID()}`;
+  await store.put(name, Buffer.of(0), options);
+  const { modifiedMs } = await store.head(name, options);
+  await store.delete(name, options);
+  return modifiedMs;
 }
 
 /**

@@ -9,6 +9,7 @@
  * is loaded only when needed. Both kinds of store retry according to the `retry` option. `withDetectedFeatures` detects
  * a server's features once and records them in the URL for everything that opens the store later.
  */
+import { existsSync, realpathSync } from 'node:fs';
 import { resolve } from 'node:path';
 import { fileURLToPath } from 'node:url';
 import type { StoreAccess } from '../base/store-access.ts';
@@ -21,6 +22,7 @@ import { OwnershipGuard } from './ownership-guard.ts';
 import { DEFAULT_RETRY, REAL_ENVIRONMENT, RetryingStore } from './retry.ts';
 import type { RetryEnvironment, RetryPolicy } from './retry.ts';
 import type { S3StoreOptions } from './s3-store.ts';
+import type { OldVersions } from './s3-versioning.ts';
 
 export interface OpenOptions {
   /**
@@ -47,9 +49,31 @@ export async function openObjectStore(url: string, options: OpenOptions = {}): P
   return dataKey === undefined ? store : new EncryptedStore(store, dataKey);
 }
 
-/** Makes the path of a directory absolute, and leaves a URL unchanged. */
+/** Makes the path of a directory absolute, and the scheme of a URL lowercase. */
 export function absoluteLocation(location: string): string {
-  return SCHEME.test(location) ? location : resolve(location);
+  return SCHEME.test(location) ? location.replace(SCHEME, (scheme) => scheme.toLowerCase()) : resolve(location);
+}
+
+/** Returns true if two valid locations are spellings of one. Two host names of one server count as different. */
+export function isSameLocation(one: string, other: string): boolean {
+  return placeOf(one) === placeOf(other);
+}
+
+function placeOf(location: string): string {
+  const directory = directoryOfStore(location);
+  if (directory !== undefined) return existsSync(directory) ? realpathSync(directory) : resolve(directory);
+  const { env } = process;
+  const { bucket, prefix, endpoint = env['AWS_ENDPOINT_URL_S3'] ?? env['AWS_ENDPOINT_URL'] } = parseS3Url(location);
+  const { hostname = '', port = '', pathname = '' } = URL.parse(endpoint ?? '') ?? {};
+  // A bucket's name is unique in all regions of AWS.
+  const host = hostname.replace(/^s3[.-](.*\.)?amazonaws\.com$/, '').replace(/^localhost$/, '127.0.0.1');
+  return `${host}:${port}${pathname.replace(/\/+$/, '')} ${bucket}/${prefix}`;
+}
+
+export async function oldVersionsIn(location: string, signal: AbortSignal): Promise<OldVersions> {
+  if (!/^s3:/i.test(location)) return 'none';
+  const { findOldVersions } = await import('./s3-versioning.ts');
+  return findOldVersions(parseS3Url(location), signal);
 }
 
 /** Returns the directory of a store in the file system, and undefined for a bucket. */
@@ -96,7 +120,7 @@ function parseS3Url(url: string): S3StoreOptions {
     throw notUnderstood(url, `unknown parameter ${unknown}, expected one of ${S3_SETTINGS.join(', ')}`);
   return {
     bucket: parsed.hostname,
-    prefix: parsed.pathname,
+    prefix: parsed.pathname.replace(/^\/+|\/+$/g, ''),
     endpoint: settings.get('endpoint') ?? undefined,
     region: settings.get('region') ?? undefined,
     profile: settings.get('profile') ?? undefined,

@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { FileSystemStore } from './file-system-store.ts';
 import type { ObjectStore } from './object-store.ts';
 import { OwnershipGuard } from './ownership-guard.ts';
-import { claimOwnership, lastHeartbeat, writeHeartbeat } from './ownership.ts';
+import { claimOwnership, heartbeatsOf, lastHeartbeat, writeHeartbeat } from './ownership.ts';
 
 const BYTES = Buffer.from('x');
 
@@ -28,12 +28,27 @@ test('concurrent recoveries never get the same epoch', async (t) => {
 test('a recovery ends the epoch of an owner that has filled an empty store', async (t) => {
   const store = await emptyStore(t);
   assert.equal(await lastHeartbeat(store), undefined);
-  await writeHeartbeat(store, 3, 'running');
+  await writeHeartbeat(heartbeatsOf(store, 3), 'running');
   assert.equal(await claimOwnership(store), 4);
   assert.partialDeepStrictEqual(await lastHeartbeat(store), { epoch: 3, isStopped: false });
-  await writeHeartbeat(store, 4, 'stopped');
-  await writeHeartbeat(store, 3, 'running');
+  await writeHeartbeat(heartbeatsOf(store, 4), 'stopped');
+  await writeHeartbeat(heartbeatsOf(store, 3), 'running');
   assert.partialDeepStrictEqual(await lastHeartbeat(store), { epoch: 4, isStopped: true });
+});
+
+test('a heartbeat of an earlier release counts until the owner has written its own', async (t) => {
+  const store = await emptyStore(t);
+  const writeEarlier = () =>
+    store.put('owners/00000000.heartbeat', Buffer.from('strata-owner 1\nrunning\nmetadata/2\n'));
+  await writeEarlier();
+  const first = await lastHeartbeat(store);
+  assert.partialDeepStrictEqual(first, { epoch: 0, isStopped: false, lastMetadata: 'metadata/2' });
+  await writeHeartbeat(heartbeatsOf(store, 0), 'stopped', { lastMetadata: 'metadata/1' });
+  const second = await lastHeartbeat(store);
+  assert.partialDeepStrictEqual(second, { isStopped: true, lastMetadata: 'metadata/1' });
+  assert.notEqual(second!.mark, first!.mark);
+  await writeEarlier();
+  assert.partialDeepStrictEqual(await lastHeartbeat(store), { isStopped: false, lastMetadata: 'metadata/2' });
 });
 
 test('the first harmful call after a recovery is rejected, and then every change', async (t) => {

@@ -4,24 +4,24 @@
  *
  *   owners/<epoch>              the claim, which ends the previous epoch
  *   owners/<epoch>-<random>     one for each recovery that has tried to get the epoch
- *   owners/<epoch>.heartbeat    rewritten while the owner runs
+ *   owners/<epoch>.heartbeat…   a series of objects (object-series.ts), which grows while the owner runs
  *
  * Each object contains `strata-owner 1\n`. A heartbeat continues with `running\n` or `stopped\n`, and then with the
- * name of the owner's newest metadata object and `\n`, if there is one. They are never encrypted or deleted.
+ * name of the owner's newest metadata object and `\n`, if there is one. They are never encrypted.
  */
 import { randomBytes } from 'node:crypto';
 import { StrataError } from '../base/errors.ts';
+import { tunable } from '../base/process/tunable.ts';
+import { ObjectSeries } from './object-series.ts';
 import { type CallOptions, isObjectError, listAll, type ObjectStore } from './object-store.ts';
 
 export const OWNERS_PREFIX = 'owners/';
-export const HEARTBEAT_INTERVAL_MS = 10_000;
-/** A store counts as in use if its last heartbeat is younger than this. */
-export const IN_USE_MS = 3 * HEARTBEAT_INTERVAL_MS;
+export const HEARTBEAT_INTERVAL_MS = tunable('OWNER_HEARTBEAT_MS', 10_000);
 
 export interface Heartbeat {
   readonly epoch: number;
-  /** On the store's clock. */
-  readonly atMs: number;
+  /** Changes with each heartbeat. */
+  readonly mark: string;
   readonly isStopped: boolean;
   /** The store had this metadata object. It has lost metadata unless it has this one or a later one. */
   readonly lastMetadata: string | undefined;
@@ -29,7 +29,7 @@ export interface Heartbeat {
 
 const CONTENT = Buffer.from('strata-owner 1\n');
 const HEARTBEAT = /^strata-owner 1\n(running|stopped)\n(?:(metadata\/[0-9a-f-]+)\n)?$/;
-const NAME = /^owners\/([0-9a-f]{8})(\.heartbeat|-[0-9a-f]+)?$/;
+const NAME = /^owners\/([0-9a-f]{8})(?:(\.heartbeat)(?:\.[0-9a-f]+)?|-[0-9a-f]+)?$/;
 
 /**
  * Takes the store from its owner, and returns the new epoch. `store` must have been opened without an epoch.
@@ -63,25 +63,34 @@ export async function latestEpoch(store: Pick<ObjectStore, 'list'>): Promise<num
 }
 
 /** Returns the heartbeat of the latest epoch that has one. A corrupt heartbeat counts as that of a running owner. */
-export async function lastHeartbeat(store: Pick<ObjectStore, 'list' | 'get'>): Promise<Heartbeat | undefined> {
-  const last = (await listOwners(store)).findLast(({ isHeartbeat }) => isHeartbeat);
-  if (last === undefined) return undefined;
-  const content = await store.get(last.name).catch((error: unknown) => {
-    if (isObjectError(error, 'damaged')) return '';
-    throw error;
-  });
-  const [, state, lastMetadata] = HEARTBEAT.exec(String(content)) ?? [];
-  return { epoch: last.epoch, atMs: last.modifiedMs, isStopped: state === 'stopped', lastMetadata };
+export async function lastHeartbeat(store: ObjectStore): Promise<Heartbeat | undefined> {
+  const objects = (await listOwners(store)).filter(({ isHeartbeat }) => isHeartbeat);
+  const epoch = objects.at(-1)?.epoch;
+  if (epoch === undefined) return undefined;
+  // During an upgrade, either release may have written last.
+  const found = (await heartbeatsOf(store, epoch).read()).map((bytes) => HEARTBEAT.exec(String(bytes)) ?? []);
+  return {
+    epoch,
+    mark: objects.map(({ name, modifiedMs }) => `${name} ${modifiedMs}`).join(),
+    isStopped: found.length > 0 && found.every(([, state]) => state === 'stopped'),
+    lastMetadata: found
+      .flatMap(([, , name]) => name ?? [])
+      .sort()
+      .at(-1),
+  };
+}
+
+export function heartbeatsOf(store: ObjectStore, epoch: number): ObjectSeries {
+  return new ObjectSeries(store, `${claimName(epoch)}.heartbeat`);
 }
 
 export function writeHeartbeat(
-  store: ObjectStore,
-  epoch: number,
+  heartbeats: ObjectSeries,
   state: 'running' | 'stopped',
   { lastMetadata, ...options }: CallOptions & Partial<Pick<Heartbeat, 'lastMetadata'>> = {},
 ): Promise<void> {
   const lines = lastMetadata === undefined ? `${state}\n` : `${state}\n${lastMetadata}\n`;
-  return store.put(`${claimName(epoch)}.heartbeat`, Buffer.concat([CONTENT, Buffer.from(lines)]), options);
+  return heartbeats.write(Buffer.concat([CONTENT, Buffer.from(lines)]), options);
 }
 
 /** Returns when a recovery ended `epoch`, on the store's clock. Returns undefined if none has. */

@@ -34,6 +34,7 @@ const KIND_OF_CODE: Readonly<Record<string, ObjectErrorKind>> = {
   AccessDenied: 'denied',
   ExpiredToken: 'denied',
   InvalidToken: 'denied',
+  TokenRefreshRequired: 'denied',
   AccountProblem: 'denied',
 };
 
@@ -73,6 +74,17 @@ export function toObjectError(error: unknown, what: string): unknown {
   // A programming error must not be retried as a transient failure.
   if (code === undefined && (error instanceof TypeError || error instanceof RangeError)) return error;
   return new ObjectStoreError('transient', `${what}: ${code ?? error.name}: ${error.message}`, cause);
+}
+
+/**
+ * Returns true if the error of a read does not tell what is wrong. A server responds with 403 for a missing object
+ * unless the credentials may list the whole bucket. The response to a HEAD has no error code, so an expired token or a
+ * skewed clock gives a bare 400 or 403.
+ */
+export function isAmbiguous(error: unknown): boolean {
+  if (!(error instanceof S3ServiceException)) return false;
+  const { httpStatusCode: status } = error.$metadata;
+  return error.name === 'AccessDenied' || (error.name === 'Unknown' && (status === 400 || status === 403));
 }
 
 /**

@@ -3,7 +3,7 @@
  * support and in whether they reject or ignore the rest, and their documentation is often out of date.
  */
 import { crc32 } from 'node:zlib';
-import { isObjectError, ObjectStoreError, type Source } from './object-store.ts';
+import { isObjectError, ObjectStoreError, type Source, TRIAL_NAME as NAME } from './object-store.ts';
 import type { S3Checksums } from './s3-checksum.ts';
 import { S3Store } from './s3-store.ts';
 import type { S3StoreOptions } from './s3-store.ts';
@@ -13,7 +13,6 @@ export interface S3Features {
   readonly supportsIfAbsent: boolean;
 }
 
-const NAME = 'trial';
 const BYTES = Buffer.from('Strata uses this object to detect the features of the server. It can be deleted.\n');
 
 /**

@@ -57,10 +57,10 @@ export async function uploadInParts(connection: S3Connection, upload: Upload): P
   }
 }
 
-/** Aborts the uploads under the prefix that began before `beforeMs`, and returns their number. */
+/** Aborts the uploads under the prefix that began before a time on the server's clock, and returns their number. */
 export async function abortStaleUploads(
   connection: S3Connection,
-  beforeMs: number,
+  findBeforeMs: () => Promise<number>,
   signal: AbortSignal,
 ): Promise<number> {
   const { prefix } = connection;
@@ -75,9 +75,10 @@ export async function abortStaleUploads(
     });
   }
   let count = 0;
+  let beforeMs: number | undefined;
   for (const { Key: key, UploadId: id, Initiated: initiated } of uploads) {
     if (key?.startsWith(prefix) !== true || id === undefined) continue;
-    if (initiated === undefined || initiated.getTime() >= beforeMs) continue;
+    if (initiated === undefined || initiated.getTime() >= (beforeMs ??= await findBeforeMs())) continue;
     await abort(connection, key, id, signal);
     count += 1;
   }

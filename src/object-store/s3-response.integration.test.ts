@@ -241,15 +241,19 @@ test("aborting unfinished multipart uploads affects only those under the store's
   const uploads = upload('p/a') + upload('q/a');
   for (const next of ['', '<NextKeyMarker>q/a</NextKeyMarker><NextUploadIdMarker>1</NextUploadIdMarker>']) {
     server.requests.length = 0;
-    server.answer = ({ method }) => {
+    server.answer = ({ method, key }) => {
+      if (key.startsWith('p/trial')) return undefined;
       if (method === 'DELETE') return { status: 204 };
       const list = `<IsTruncated>true</IsTruncated>${next}${uploads}`;
       return xml(`<ListMultipartUploadsResult>${list}</ListMultipartUploadsResult>`);
     };
     await open().removeUnfinished(0);
-    const ended = server.requests.filter(({ method }) => method === 'DELETE');
+    const ended = server.requests.filter(({ query }) => query.has('uploadId'));
     assert.deepEqual([...new Set(ended.map(({ key }) => key))], ['p/a']);
   }
+  server.headers = { 'last-modified': new Date('2020-01-01T00:30:00Z').toUTCString() };
+  assert.equal(await open().removeUnfinished(3_600_000), 0, "the server's clock gives an upload's age");
+  server.headers = {};
 });
 
 describe("the S3 store switches region only if the server names the bucket's region", () => {

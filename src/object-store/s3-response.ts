@@ -21,6 +21,8 @@ const ROOT_OF: Readonly<Record<string, string>> = {
   ListObjectsV2Command: 'ListBucketResult',
   ListMultipartUploadsCommand: 'ListMultipartUploads',
   DeleteObjectsCommand: 'Delete',
+  GetBucketVersioningCommand: 'VersioningConfiguration',
+  GetBucketLifecycleConfigurationCommand: 'LifecycleConfiguration',
   CreateMultipartUploadCommand: 'InitiateMultipartUpload',
   CompleteMultipartUploadCommand: 'CompleteMultipartUpload',
 };
@@ -93,11 +95,11 @@ async function validateResponse(command: string, answer: Answer): Promise<void> 
 
 /**
  * Returns true if the response is a web page rather than an S3 response. An HTML content type is not enough, because
- * some S3 servers label every response as HTML. The response must also lack `x-amz` headers.
+ * some S3 servers label responses as HTML. The response must also lack the headers of S3 and of Google Cloud Storage.
  */
 function isPage({ headers }: Answer): boolean {
   const isHtml = headers['content-type']?.startsWith('text/html') === true;
-  return isHtml && !Object.keys(headers).some((name) => name.startsWith('x-amz'));
+  return isHtml && !Object.keys(headers).some((name) => /^x-(amz|goog-|guploader-)/.test(name));
 }
 
 /**

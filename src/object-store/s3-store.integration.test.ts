@@ -5,6 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, afterEach, before, beforeEach, describe, test } from 'node:test';
 import { crc32 } from 'node:zlib';
+import { PutObjectCommand } from '@aws-sdk/client-s3';
 import { FaultProxy } from '../../test/object-store/fault-proxy.ts';
 import type { ProxyFault } from '../../test/object-store/fault-proxy.ts';
 import { noMinio } from '../../test/clients/programs.ts';
@@ -13,6 +14,7 @@ import type { S3Server } from '../../test/object-store/s3-servers.ts';
 import { patternOf, rejectsWith, testObjectStore } from './object-store.contract.ts';
 import { REAL_ENVIRONMENT } from './retry.ts';
 import type { RetriedFailure, RetryPolicy } from './retry.ts';
+import { S3Connector } from './s3-connector.ts';
 import { S3Store } from './s3-store.ts';
 import type { S3StoreOptions } from './s3-store.ts';
 
@@ -50,7 +52,16 @@ function testServer(server: S3Server): void {
     testObjectStore(name, {
       open: async () => {
         const store = storeOf(server);
-        return { store, close: async () => store.close() };
+        const { client } = new S3Connector(server);
+        const plant = async (key: string): Promise<void> => {
+          const Key = `${new URL(store.description).pathname.slice(1)}/${key}`;
+          await client.send(new PutObjectCommand({ Bucket: server.bucket, Key, Body: Buffer.alloc(0) }));
+        };
+        const close = async (): Promise<void> => {
+          store.close();
+          client.destroy();
+        };
+        return { store, plant, close };
       },
       largeSizeBytes: PART_BYTES + 17,
       propertyRuns: 6,

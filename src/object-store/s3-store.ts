@@ -13,7 +13,8 @@
  *   stored checksum. Lengths are always checked.
  * - *Listings* paginate with `start-after` instead of the server's token, so they can resume after a restart. If a
  *   server ignores `start-after`, the earlier names are skipped. A listing that is out of order, as in directory
- *   buckets ("S3 Express"), is rejected.
+ *   buckets ("S3 Express"), is rejected. A server's short pages are joined into full ones.
+ * - *Reads* that fail without a clear reason are explained by a listing of their name (`isAmbiguous`).
  * - *Lost completion of a multipart upload:* if the response is lost, the retry finds that the upload no longer exists.
  *   It counts as complete if the object has the expected length and CRC32. Otherwise the whole upload is repeated.
  */
@@ -38,9 +39,11 @@ import {
   checkName,
   checkPrefix,
   checkRange,
+  isName,
   isObjectError,
   LIST_LIMIT,
   ObjectStoreError,
+  storeTimeMs,
   withDeadline,
 } from './object-store.ts';
 import type {
@@ -61,13 +64,13 @@ import { checksumOf, wholeChecksum } from './s3-checksum.ts';
 import type { S3Checksums } from './s3-checksum.ts';
 import { S3Connector } from './s3-connector.ts';
 import type { S3ConnectorOptions, SentRequest } from './s3-connector.ts';
-import { kindOfS3Error, toObjectError } from './s3-error.ts';
+import { isAmbiguous, kindOfS3Error, toObjectError } from './s3-error.ts';
 import { abortStaleUploads, uploadInParts } from './s3-multipart.ts';
 import type { S3Connection } from './s3-multipart.ts';
 
 export interface S3StoreOptions extends S3ConnectorOptions {
   readonly bucket: string;
-  /** Prepended to every object name, followed by a slash. */
+  /** Prepended to every object name, followed by a slash. It neither begins nor ends with a slash. */
   readonly prefix?: string;
   readonly partSizeBytes?: number;
   readonly partConcurrency?: number;
@@ -76,6 +79,12 @@ export interface S3StoreOptions extends S3ConnectorOptions {
   readonly supportsIfAbsent?: boolean;
   readonly retry?: RetryPolicy;
   readonly environment?: RetryEnvironment;
+}
+
+interface ListPosition {
+  readonly after: string;
+  readonly token?: string | undefined;
+  readonly maxKeys: number;
 }
 
 export const PART_SIZE_BYTES = 16 * 1024 * 1024;
@@ -98,7 +107,7 @@ export class S3Store implements ObjectStore {
   constructor(options: S3StoreOptions) {
     this.#connector = new S3Connector(options);
     this.#bucket = options.bucket;
-    const prefix = options.prefix?.replace(/^\/+|\/+$/g, '') ?? '';
+    const { prefix = '' } = options;
     if (prefix !== '') checkName(prefix);
     this.#prefix = prefix === '' ? '' : `${prefix}/`;
     this.description = `s3://${options.bucket}/${prefix}`;
@@ -164,7 +173,7 @@ export class S3Store implements ObjectStore {
 
   async get(name: string, options: CallOptions = {}): Promise<Buffer> {
     checkName(name);
-    return this.#request(`get ${name}`, options, async (signal) => {
+    return this.#read(name, `get ${name}`, options, async (signal) => {
       const output = await this.#getWithChecksum(name, signal);
       const bytes = await readBody(output, signal, 0, Infinity);
       this.#checkReceived(name, output, bytes.length, () => crc32(bytes));
@@ -176,7 +185,7 @@ export class S3Store implements ObjectStore {
     checkName(name);
     checkRange(name, start, end);
     if (start === end) return Buffer.alloc(0);
-    return this.#request(`get ${name} [${start}, ${end})`, options, async (signal) => {
+    return this.#read(name, `get ${name} [${start}, ${end})`, options, async (signal) => {
       const command = new GetObjectCommand({ ...this.#at(name), Range: `bytes=${start}-${end - 1}` });
       const output = await this.#connector.client.send(command, { abortSignal: signal });
       // Find the offset at which the response's data starts. An S3 server may send more than the requested range, or
@@ -197,7 +206,7 @@ export class S3Store implements ObjectStore {
 
   async getToFile(name: string, path: string, options: FileOptions = {}): Promise<Downloaded> {
     checkName(name);
-    return this.#request(`get ${name}`, options, async (signal) => {
+    return this.#read(name, `get ${name}`, options, async (signal) => {
       const output = await this.#getWithChecksum(name, signal);
       const counter = new CountingStream(options.onProgress);
       try {
@@ -214,7 +223,7 @@ export class S3Store implements ObjectStore {
 
   async head(name: string, options: CallOptions = {}): Promise<ObjectInfo> {
     checkName(name);
-    return this.#request(`head ${name}`, options, async (signal) => {
+    return this.#read(name, `head ${name}`, options, async (signal) => {
       const ChecksumMode = this.checksums === 'crc32' ? 'ENABLED' : undefined;
       const command = new HeadObjectCommand({ ...this.#at(name), ChecksumMode });
       const output = await this.#connector.client.send(command, { abortSignal: signal });
@@ -231,52 +240,45 @@ export class S3Store implements ObjectStore {
     checkLimit(limit);
     const { after = '' } = options;
     const objects: ListedObject[] = [];
-    let last = '';
-    let token: string | undefined;
-    for (;;) {
-      const page = await this.#listPage(prefix, after, limit, token, options);
-      let isFull = false;
-      for (const { Key: key, Size: sizeBytes, LastModified: modified } of page.Contents ?? []) {
-        const name = key!.slice(this.#prefix.length);
+    // MinIO takes a request for one key as a lookup of the prefix itself, and would stop at a folder marker.
+    let position: ListPosition = { after, maxKeys: Math.min(limit + 1, LIST_LIMIT) };
+    for (let last = ''; ;) {
+      const page = await this.#listPage(prefix, position, options);
+      const entries = (page.Contents ?? []).map((entry) => ({ ...entry, name: entry.Key!.slice(this.#prefix.length) }));
+      for (const { name, Size: sizeBytes = 0, LastModified: modified } of entries) {
+        if (!isName(name)) continue;
         if (name <= last) {
           const message = `${this.description} lists objects out of order: ${name} after ${last}`;
           throw new ObjectStoreError('rejected', message);
         }
-        isFull = objects.length === limit;
-        if (isFull) break;
+        if (objects.length === limit) return { objects, next: last };
         last = name;
-        // Skip keys that are not valid object names, such as the empty `folder/` markers that a web console creates.
-        if (name > after && isName(name)) {
-          objects.push({ name, sizeBytes: sizeBytes ?? 0, modifiedMs: modified?.getTime() ?? 0 });
-        }
+        if (name > after) objects.push({ name, sizeBytes, modifiedMs: modified?.getTime() ?? 0 });
       }
-      const next = page.NextContinuationToken;
+      const token = page.NextContinuationToken;
       // Ceph also returns a continuation token, possibly empty, on the last page.
-      const isEnd = !(page.IsTruncated ?? Boolean(next));
-      if (isFull || last > after || isEnd) return { objects, next: isFull || !isEnd ? last : undefined };
-      // The S3 listing has more pages, but has not yet returned any name that sorts after `after`. The caller would
-      // have no name to resume from, so fetch the next page with the server's continuation token.
-      if (!next || next === token) {
+      if (!(page.IsTruncated ?? Boolean(token))) return { objects, next: undefined };
+      if (objects.length === limit) return { objects, next: last };
+      const reached = entries.at(-1)?.name ?? '';
+      if (token ? token === position.token : reached <= position.after) {
         const message = `list ${prefix} (${this.description}): the response is truncated but has no continuation token`;
         throw new ObjectStoreError('transient', message);
       }
-      token = next;
+      position = { after: token ? position.after : reached, token: token || undefined, maxKeys: LIST_LIMIT };
     }
   }
 
   /** Fetches one page of an S3 listing, and verifies its bucket, prefix and key count. */
   async #listPage(
     prefix: string,
-    after: string,
-    limit: number,
-    token: string | undefined,
+    { after, token, maxKeys }: ListPosition,
     options: ListOptions,
   ): Promise<ListObjectsV2CommandOutput> {
     const command = new ListObjectsV2Command({
       Bucket: this.#bucket,
       Prefix: this.#prefix + prefix,
       StartAfter: after === '' ? undefined : this.#prefix + after,
-      MaxKeys: limit,
+      MaxKeys: maxKeys,
       ContinuationToken: token,
     });
     return this.#request(`list ${prefix}`, options, async (signal) => {
@@ -322,15 +324,16 @@ export class S3Store implements ObjectStore {
     });
   }
 
-  /** Aborts stale multipart uploads. If the server cannot list uploads, cleanup is left to its own expiry rules. */
+  /** Aborts stale multipart uploads. If the server or the credentials cannot, that is left to the bucket's rules. */
   async removeUnfinished(olderThanMs: number, options: CallOptions = {}): Promise<number> {
     const what = `abort stale uploads (${this.description})`;
-    return withDeadline(what, options, Infinity, (signal) =>
-      abortStaleUploads(this.#connection(), Date.now() - olderThanMs, signal).catch((error: unknown) => {
-        if (isObjectError(error, 'unsupported')) return 0;
+    return withDeadline(what, options, Infinity, (signal) => {
+      const findBeforeMs = async () => (await storeTimeMs(this, { signal })) - olderThanMs;
+      return abortStaleUploads(this.#connection(), findBeforeMs, signal).catch((error: unknown) => {
+        if (isObjectError(error, 'unsupported') || isObjectError(error, 'denied')) return 0;
         throw error;
-      }),
-    );
+      });
+    });
   }
 
   /** Closes the connections to the S3 server. */
@@ -401,6 +404,18 @@ export class S3Store implements ObjectStore {
     };
   }
 
+  /** The listing also reloads expired credentials, and corrects the time in the signature. */
+  #read<T>(name: string, what: string, options: CallOptions, run: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    return this.#request(what, options, (signal) =>
+      run(signal).catch(async (error: unknown) => {
+        if (!isAmbiguous(error)) throw error;
+        const { objects } = await this.list(name, { limit: 1, signal });
+        if (objects[0]?.name === name) return run(signal);
+        throw new ObjectStoreError('not-found', `${name} is not in ${this.description}`);
+      }),
+    );
+  }
+
   async #request<T>(what: string, options: CallOptions, run: (signal: AbortSignal) => Promise<T>): Promise<T> {
     const fullWhat = `${what} (${this.description})`;
     return retry(fullWhat, this.#retry, this.#environment, options, (attempt) =>
@@ -436,13 +451,4 @@ async function readBody(
     if (at >= end) break; // Breaking out of the loop closes the response stream, so the rest is not downloaded.
   }
   return Buffer.concat(chunks);
-}
-
-function isName(name: string): boolean {
-  try {
-    checkName(name);
-    return true;
-  } catch {
-    return false;
-  }
 }

@@ -22,6 +22,7 @@ import type { Metadata } from '../control/metadata/metadata.ts';
 import { PlatformKeys } from '../orchestration/storage/platform-keys.ts';
 import { RecoveryKeys } from '../orchestration/storage/recovery-keys.ts';
 import { storeAccessOf } from '../orchestration/storage/store-access.ts';
+import { versioningAdvice } from '../orchestration/storage/versioning-advice.ts';
 import { prepareEncryption } from '../orchestration/storage/store-encryption.ts';
 import { claimDirectory, type Host, prepareHost } from './host/prepare-host.ts';
 import { changeCount, oneSafekeeperCheck } from './safekeepers.ts';
@@ -38,7 +39,7 @@ import { Settings } from '../control/metadata/settings.ts';
 import { absoluteLocation, directoryOfStore, openObjectStore } from '../object-store/open-object-store.ts';
 import { listenForApi } from '../orchestration/host/api-listener.ts';
 import { openBackup } from '../orchestration/admin/backup-directory.ts';
-import { type BackupSetting, chooseBackups } from '../orchestration/admin/backup-setting.ts';
+import { type BackupSetting, chooseBackups, pauseNotes } from '../orchestration/admin/backup-setting.ts';
 import { backupSource, type BackupSourceOptions } from '../orchestration/admin/backup-source.ts';
 import { Backups } from '../orchestration/admin/backups.ts';
 import { backupStoreOptions } from '../orchestration/admin/backup-store.ts';
@@ -198,6 +199,7 @@ async function bringUp(
     safekeepers: walRepair.safekeeperAdmin,
     ...{ backups, scheduledBackups },
     recoveryKeys,
+    bucketAdvice: () => versioningAdvice([opened.objectStoreUrl, schedule?.location]),
     databaseImports,
     readMetrics: () => readPlatformMetrics({ version, services: children.started, computes: agent.computes.all }),
     problems: () => (children.started.some(({ isSilent }) => isSilent) ? ['process-down'] : []),
@@ -210,7 +212,7 @@ async function bringUp(
   control.start();
 
   await published;
-  recoveryKeys.advice().forEach((text) => progress(text));
+  for (const text of [...recoveryKeys.advice(), ...pauseNotes(schedule)]) progress(text);
   await publishPlatformFile(foundation, cleanup);
   scheduledBackups?.start(cleanup);
   copies.drills.start(cleanup);

@@ -6,6 +6,7 @@ import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { FileSystemStore } from '../object-store/file-system-store.ts';
+import { ObjectSeries } from '../object-store/object-series.ts';
 import { WITNESS_DIRECTORY } from '../safekeeper/disk-epoch.ts';
 import type { SafekeeperConfig } from '../safekeeper/main.ts';
 import { makeWal, MID_SEGMENT_LSN } from '../safekeeper/synthetic-wal.test-data.ts';
@@ -33,6 +34,11 @@ async function reboot(dataDir: string): Promise<void> {
     const path = join(WITNESS_DIRECTORY, name);
     if ((await readFile(path, 'latin1').catch(() => '')).includes(JSON.stringify(dataDir))) await rm(path);
   }
+}
+
+async function storedEpoch(objectStore: string): Promise<string> {
+  const series = new ObjectSeries(FileSystemStore.at(objectStore), 'safekeepers/1/epoch');
+  return Buffer.concat(await series.read()).toString('hex');
 }
 
 async function start(context: TestContext, config: Partial<SafekeeperConfig>) {
@@ -101,7 +107,7 @@ test('the object store learns every epoch of a disk, whatever the upload interva
   while (raised.size < 6) {
     await (await elect({ mayCreate: true })).close();
     raised.add(await read(diskOf(0)));
-    stored.add(await read(objectStore, 'safekeepers', '1'));
+    stored.add(await storedEpoch(objectStore));
     await sleep(100);
   }
   // The last upload is still in progress, and the polls can miss another.
@@ -189,11 +195,10 @@ for (const isInCluster of [false, true]) {
     await first.close();
     for (const index of [0, 1, 2]) await cluster.stopOne(index);
     const restores = [await snapshot(diskOf(0)), await snapshot(objectStore)];
-    const readStored = () => readFile(join(objectStore, 'safekeepers/1/epoch'), 'latin1').catch(() => '');
-    const before = await readStored();
+    const before = await storedEpoch(objectStore);
     for (const index of [0, 1]) await cluster.startOne(index);
     await commit();
-    while ((await readStored()) === before) await sleep(20);
+    while ((await storedEpoch(objectStore)) === before) await sleep(20);
     for (const index of [0, 1]) await cluster.stopOne(index);
     for (const restore of restores) await restore();
     await cluster.startOne(0);

@@ -42,7 +42,9 @@ export async function excludePartialCommits(
     if (row.deleted_at !== null || home?.completeAtMs === undefined || others.length === 0) continue;
     const tails: WalTail[] = [];
     for (const shard of [home, ...others]) tails.push(await readTail(wal, shard));
-    const sinceMs = Math.max(home.completeAtMs - WINDOW_MS, currentLayout(metadata, row)!.sinceUs / 1000);
+    // The estimate is on a safekeeper's clock, which may be ahead of the clocks that date the commits.
+    const lastMs = Math.min(home.completeAtMs, Math.max(...tails.map(({ lastCommitMs }) => lastCommitMs)));
+    const sinceMs = Math.max(lastMs - WINDOW_MS, currentLayout(metadata, row)!.sinceUs / 1000);
     const completeAtMs = Math.min(home.completeAtMs, firstPartialCommitMs(tails, sinceMs) - 1);
     timelines.set(home.timelineId, { ...home, completeAtMs });
   }

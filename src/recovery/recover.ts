@@ -14,7 +14,8 @@ import { Settings } from '../control/metadata/settings.ts';
 import { type Keys, openKeyring } from '../object-store/encryption/keyring.ts';
 import { type ObjectStore, ObjectStoreError } from '../object-store/object-store.ts';
 import { absoluteLocation, openObjectStore } from '../object-store/open-object-store.ts';
-import { claimOwnership, IN_USE_MS, lastHeartbeat } from '../object-store/ownership.ts';
+import { claimOwnership, HEARTBEAT_INTERVAL_MS, lastHeartbeat } from '../object-store/ownership.ts';
+import { chooseBackups, pauseNotes } from '../orchestration/admin/backup-setting.ts';
 import { renewMetadataSecret } from '../orchestration/host/platform-directory.ts';
 import { markRecovery } from '../orchestration/host/recovery-marker.ts';
 import { explained, START_RETRY, writeIdentity } from '../orchestration/storage/object-store.ts';
@@ -29,7 +30,9 @@ import { checkTimelines, recoverTimelines } from './timelines.ts';
 
 const OWNERSHIP_CLUSTER_VERSION = 12;
 const SCRATCH_PREFIX = 'recovery-check-';
-const POLL_MS = 1000;
+const POLL_MS = HEARTBEAT_INTERVAL_MS / 10;
+/** A platform counts as stopped after this long without a heartbeat. */
+const SILENCE_MS = 3 * HEARTBEAT_INTERVAL_MS;
 
 export async function recoverDirectory(request: RecoveryRequest): Promise<RecoveryReport> {
   const url = absoluteLocation(request.objectStore);
@@ -67,19 +70,19 @@ async function recover(request: RecoveryRequest): Promise<RecoveryReport> {
   return report;
 }
 
-/** A platform that has just crashed looks like a running one, until it has missed its heartbeats. */
+/** Watches the heartbeat. Its age would tell nothing, because the store's clock may differ from this machine's. */
 async function rejectInUse(store: ObjectStore, progress: RecoveryRequest['progress']): Promise<void> {
   const first = await lastHeartbeat(store);
   if (first === undefined || first.isStopped) return;
-  const endMs = Math.min(first.atMs, Date.now()) + IN_USE_MS;
-  if (Date.now() < endMs) progress('checking that the previous platform has stopped');
-  while (Date.now() < endMs) {
+  progress(`checking for ${SILENCE_MS / 1000} seconds that the previous platform has stopped`);
+  for (let endMs = performance.now() + SILENCE_MS, isLast = false; !isLast;) {
     await sleep(POLL_MS);
-    const { atMs, isStopped } = (await lastHeartbeat(store)) ?? first;
+    isLast = performance.now() >= endMs;
+    const { mark, isStopped } = (await lastHeartbeat(store)) ?? first;
     if (isStopped) return;
-    if (atMs === first.atMs) continue;
+    if (mark === first.mark) continue;
     const message =
-      `the object store ${store.description} is in use (last heartbeat at ${new Date(atMs).toISOString()}): ` +
+      `the object store ${store.description} is in use (it has just received a heartbeat): ` +
       'stop its platform first, or this recovery replaces that platform permanently';
     throw new RiskError([{ name: 'accept_takeover', message }]);
   }
@@ -133,6 +136,8 @@ async function fillDirectory(store: ObjectStore, keys: Keys, request: RecoveryRe
     settings.delete('unfinished-move');
     settings.set('object-store-url', request.objectStore);
     settings.set('owner-epoch', String(store.ownerEpoch));
+    if (request.overlayDirectory === undefined)
+      warnings.push(...pauseNotes(chooseBackups(undefined, settings, request.objectStore)));
     return {
       data_directory: dataDirectory,
       owner_epoch: store.ownerEpoch!,

@@ -7,7 +7,7 @@
  *
  *   <data dir>/epoch                      the disk
  *   /dev/shm/strata-<uid>-epochs/<hash>   a witness that outlasts the process and an outage of the object store
- *   object safekeepers/<node id>/epoch    a witness that outlasts the host; unlike other objects, it is overwritten
+ *   objects safekeepers/<node id>/epoch…  a witness that outlasts the host (object-store/object-series.ts)
  *
  * A witness is thus never ahead of the genuine disk, and a disk that is behind a witness is an old copy. A safekeeper
  * does not start until at least one witness has answered, unless its disk is empty.
@@ -31,7 +31,8 @@ import { LOCK_FILE_NAME } from '../base/disk/directory-lock.ts';
 import { readDecoded, replaceFile } from '../base/disk/durable-file.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
-import { isObjectError, type ObjectStore } from '../object-store/object-store.ts';
+import { ObjectSeries } from '../object-store/object-series.ts';
+import type { ObjectStore } from '../object-store/object-store.ts';
 import { epochToHex } from '../object-store/ownership.ts';
 import { decodeControlFile, encodeControlFile, type EpochRecord } from './control-file.ts';
 
@@ -92,6 +93,7 @@ export class DiskEpoch {
   isStoreBehind = false;
   readonly #options: DiskEpochOptions;
   readonly #memory: MemoryWitness;
+  readonly #stored: ObjectSeries;
   readonly #closing = new AbortController();
   readonly #cancelling = new AbortController();
   /** The epoch that is durable on the disk. */
@@ -112,6 +114,7 @@ export class DiskEpoch {
   private constructor(options: DiskEpochOptions) {
     this.#options = options;
     this.#memory = new MemoryWitness(options);
+    this.#stored = new ObjectSeries(options.store, this.#objectName);
   }
 
   /**
@@ -226,7 +229,7 @@ export class DiskEpoch {
     }
     const epoch = this.#epoch;
     const options = { timeoutMs: WRITE_TIMEOUT_MS, signal: this.#cancelling.signal };
-    await this.#options.store.put(this.#objectName, encodeControlFile({ kind: 'epoch', epoch }), options);
+    await this.#stored.write(encodeControlFile({ kind: 'epoch', epoch }), options);
     this.#uploadedEpoch = epoch;
     await this.#remember();
   }
@@ -251,13 +254,8 @@ export class DiskEpoch {
   }
 
   async #download(timeoutMs: number): Promise<number> {
-    try {
-      const bytes = await this.#options.store.get(this.#objectName, { timeoutMs, signal: this.#cancelling.signal });
-      return decodeEpoch(bytes)?.epoch ?? 0;
-    } catch (error) {
-      if (isObjectError(error, 'not-found') || isObjectError(error, 'damaged')) return 0;
-      throw error;
-    }
+    const values = await this.#stored.read({ timeoutMs, signal: this.#cancelling.signal });
+    return Math.max(0, ...values.map((bytes) => decodeEpoch(bytes)?.epoch ?? 0));
   }
 
   /**

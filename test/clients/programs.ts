@@ -77,6 +77,8 @@ export const MINIO = '/opt/minio/bin/minio';
 export const noMinio =
   !existsSync(MINIO) && `there is no ${MINIO}: micromamba create -p /opt/minio -c conda-forge minio-server`;
 
+export const noRclone = !isOnPath('rclone') && 'there is no rclone: apt install rclone';
+
 /** Helm from conda-forge. STRATA_TEST_HELM selects another binary, such as Helm 3. */
 export const HELM = process.env['STRATA_TEST_HELM'] ?? '/opt/helm/bin/helm';
 

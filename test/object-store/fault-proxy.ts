@@ -33,7 +33,7 @@ export class FaultProxy {
   /** The HTTP request lines that the fault proxy has received, in order of arrival. */
   readonly requests: string[] = [];
   /** Chooses the fault for a request, given its request line, such as `PUT /bucket/name?query HTTP/1.1`. */
-  chooseFault: (requestLine: string) => ProxyFault | undefined = () => undefined;
+  chooseFault: (requestLine: string, head: string) => ProxyFault | undefined = () => undefined;
   readonly #server: Server;
   readonly #sockets = new Set<Socket>();
 
@@ -94,7 +94,7 @@ export class FaultProxy {
       const line = requestLine(chunk);
       if (line !== undefined) {
         this.requests.push(line);
-        fault = this.chooseFault(line);
+        fault = this.chooseFault(line, chunk.toString('latin1', 0, 4096));
         requestBytes = 0;
         replyBytes = 0;
         headerEnd = undefined;

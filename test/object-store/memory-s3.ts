@@ -42,6 +42,8 @@ export class MemoryS3 {
   readonly requests: S3Request[] = [];
   /** Called for each request. If it returns a response, the server sends that and does not execute the request. */
   answer: (request: S3Request) => S3Answer | undefined = () => undefined;
+  /** These replace the headers of each response. */
+  headers: Readonly<Record<string, string>> = {};
   readonly #server: Server;
   readonly #uploads = new Map<string, Upload>();
   #uploadCount = 0;
@@ -56,7 +58,7 @@ export class MemoryS3 {
     const s3 = new MemoryS3(server);
     server.on('request', (message, response) => {
       void s3.#receive(message).then(({ status, headers = {}, body = '' }) => {
-        response.writeHead(status, { 'content-length': Buffer.byteLength(body), ...headers });
+        response.writeHead(status, { 'content-length': Buffer.byteLength(body), ...headers, ...s3.headers });
         response.end(message.method === 'HEAD' ? undefined : body);
       });
     });

@@ -7,10 +7,12 @@ import { Issuer } from '../../base/trust/issuer.ts';
 import { PASSWORD_KEY_FILE_NAME } from '../../control/core/secrets.ts';
 import type { PostgresLocation } from '../../control/metadata/leadership.ts';
 import type { Metadata } from '../../control/metadata/metadata.ts';
+import { isSameLocation } from '../../object-store/open-object-store.ts';
 import { readSecrets, type Secrets } from '../../orchestration/host/platform-directory.ts';
 import { openMetadata, postgresLocation } from '../../orchestration/host/metadata-location.ts';
 import { assertSupported, clusterVersion } from '../link/cluster-version.ts';
 import { readNodeFile } from '../link/node-file.ts';
+
 import type { ClusterObjectStore } from '../link/protocol.ts';
 import type { RoleContext } from './role.ts';
 
@@ -92,10 +94,7 @@ export function openClusterMetadata(
  * `recorded`. It compares only the location in each URL, because `recorded` also lists the S3 server's capabilities.
  */
 export function assertSameStore(recorded: string, given: string): void {
-  const [before, now] = [new URL(recorded), URL.parse(given)];
-  const placeOf = (url: URL): string =>
-    `${url.host}${url.pathname.replace(/\/$/, '')} ${url.searchParams.get('endpoint')}`;
-  if (now !== null && placeOf(now) === placeOf(before)) return;
+  if (isSameLocation(recorded, given)) return;
   throw new StrataError(
     'conflict',
     `the cluster's object store is ${recorded}, and cannot change to ${given}: restore the previous URL`,

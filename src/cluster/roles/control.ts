@@ -24,7 +24,7 @@ import type { Metadata } from '../../control/metadata/metadata.ts';
 import { db, lit } from '../../control/metadata/query.ts';
 import { generationMethods, Settings } from '../../control/metadata/settings.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
-import { chooseBackups } from '../../orchestration/admin/backup-setting.ts';
+import { chooseBackups, pauseNotes } from '../../orchestration/admin/backup-setting.ts';
 import {
   type Certificates,
   LOCAL_DOMAIN,
@@ -38,6 +38,7 @@ import { Drills } from '../../orchestration/admin/drills.ts';
 import { RecoveryKeys } from '../../orchestration/storage/recovery-keys.ts';
 import { watchOwnership } from '../../orchestration/storage/ownership-watch.ts';
 import { storeAccessOf } from '../../orchestration/storage/store-access.ts';
+import { versioningAdvice } from '../../orchestration/storage/versioning-advice.ts';
 import { requireEncryption } from '../../orchestration/storage/store-encryption.ts';
 import { uploadCrashedCommits } from '../../orchestration/upload/crashed-commits.ts';
 import { remoteAgent } from '../agents/remote-agent.ts';
@@ -185,7 +186,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
   const schedule = chooseBackups(options.backups, parts.settings, parts.objectStore.url);
   const keys = new PlatformKeys(dataDirectory, parts.settings);
   const recoveryKeys = new RecoveryKeys(keys, store, cleanup, { storage, backups: schedule });
-  recoveryKeys.advice().forEach((text) => progress(text));
+  for (const text of [...recoveryKeys.advice(), ...pauseNotes(schedule)]) progress(text);
   void recoveryKeys.publish(); // The control plane must start during an outage of the bucket.
   const backupParts = { store, storage, pageserver: connected.pageservers.client, holdShards: control.holdShards };
   const scheduledBackups =
@@ -199,6 +200,7 @@ async function serve(options: ControlRunOptions, parts: ServingParts, context: R
     ...tools,
     scheduledBackups,
     recoveryKeys,
+    bucketAdvice: () => versioningAdvice([parts.objectStore.url, schedule?.location]),
     trustedProxies: options.trustedProxies,
   });
   await apiPort.attach(api);

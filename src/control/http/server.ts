@@ -106,6 +106,7 @@ export interface PlatformAdmin {
   readonly safekeepers: SafekeeperAdmin;
   readonly backups: BackupAdmin;
   readonly recoveryKeys?: RecoveryKeyAdmin;
+  readonly bucketAdvice?: () => Promise<readonly string[]>;
   readonly scheduledBackups?: BackupMonitor | undefined;
   readonly copies?: CopyAdmin;
   /** Absent in a cluster. */
@@ -274,6 +275,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
           ...unsearchedAdvice(control.context.metadata),
           ...undecidedPasswords(control.context.metadata),
           ...(options.recoveryKeys?.advice() ?? []),
+          ...((await options.bucketAdvice?.()) ?? []),
         ];
         const findings = [
           ...(options.nodes?.examine() ?? []),

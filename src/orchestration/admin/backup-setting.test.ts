@@ -25,6 +25,26 @@ test('an omitted value stays as it was, so that resuming the backups deletes non
   assert.partialDeepStrictEqual(chooseBackups({ location: '/backups' }, settings, '/copy'), hourly);
 });
 
+test('another spelling of the object store or of the location of the backups changes nothing', () => {
+  const SERVER = 's3://live/prod?endpoint=http://localhost:9000';
+  for (const [before, now, isSame] of [
+    ['/store', 'file:///store/', true],
+    ['s3://live/prod/?checksums=crc32&conditional-puts=true', 'S3://live/prod?region=eu-west-1&profile=other', true],
+    ['s3://live', 's3://live/?endpoint=https://s3.eu-west-1.amazonaws.com', true],
+    ['s3://live?endpoint=https://minio.example', 's3://live?endpoint=https%3A%2F%2FMinIO.example%3A443%2F', true],
+    [SERVER, 's3://live/prod?path-style=true&endpoint=http://127.0.0.1:9000/', true],
+    [SERVER, 's3://live/prod?endpoint=http://localhost:9001', false],
+    [SERVER, 's3://live/prod', false],
+    ['s3://live/prod', 's3://live/prod/copy', false],
+    ['s3://live/prod', 's3://copy/prod', false],
+  ] as const) {
+    const settings = new Map<string, string>();
+    chooseBackups({ location: before }, settings, before)!.noteBackup();
+    assert.equal(chooseBackups(undefined, settings, now)!.isPaused, !isSame, now);
+    assert.equal(chooseBackups({ location: now }, settings, now)!.hasBackups(), isSame, now);
+  }
+});
+
 test('a platform with another object store pauses its backups until the schedule is given again', () => {
   const settings = new Map<string, string>();
   chooseBackups(DAILY, settings, '/store');

@@ -1,6 +1,7 @@
 /** Remembers the backup schedule in the metadata, so that a start without its options does not end the backups. */
 import type { BackupSchedule } from '../../api/start-options.ts';
 import type { Settings } from '../../control/metadata/settings.ts';
+import { isSameLocation } from '../../object-store/open-object-store.ts';
 
 const DEFAULTS = { intervalMs: 86_400_000, keptCount: 7 };
 
@@ -21,6 +22,12 @@ export interface BackupSetting extends Required<BackupSchedule> {
   noteBackup(): void;
 }
 
+export function pauseNotes(schedule: BackupSetting | undefined): string[] {
+  if (schedule?.isPaused !== true) return [];
+  const problem = `the scheduled backups to ${schedule.location} are paused, because the object store has changed`;
+  return [`${problem}: start with --backup-to; if this platform is a copy, specify another location or none`];
+}
+
 /** Stores the `given` schedule, or returns the stored one. The location `none` ends the backups. */
 export function chooseBackups(
   given: BackupSchedule | undefined,
@@ -33,14 +40,14 @@ export function chooseBackups(
     const before = read();
     const previous = before ?? DEFAULTS;
     const { location, intervalMs = previous.intervalMs, keptCount = previous.keptCount } = given;
-    const hasBackups = before?.location === location && before.hasBackups;
+    const hasBackups = before?.hasBackups === true && isSameLocation(before.location, location);
     write({ location, intervalMs, keptCount, objectStoreUrl, hasBackups });
   }
   const stored = read();
   if (stored === null || stored.location === 'none') return undefined;
   return {
     ...stored,
-    isPaused: stored.objectStoreUrl !== objectStoreUrl,
+    isPaused: !isSameLocation(stored.objectStoreUrl, objectStoreUrl),
     hasBackups: () => read()!.hasBackups,
     noteBackup: () => write({ ...read()!, hasBackups: true }),
   };

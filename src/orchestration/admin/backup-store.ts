@@ -3,13 +3,15 @@
  *
  *   platform                 `strata-backup-store 1 <ID of the platform's object store>\n`
  *   keyring/…                as in the platform's object store (object-store/encryption/keyring.ts)
- *   owners/…                 a heartbeat for each owner epoch that has written here (object-store/ownership.ts)
+ *   owners/…                 the claims up to the last owner that has written here (object-store/ownership.ts)
  *   layers/…-<CRC32>         a layer, under its name in the platform's object store
  *   state/<backup ID>        the metadata, as a SQLite file
  *   backups/<backup ID>      the `Manifest`, as JSON
  *
  * All but the first three are encrypted under the platform's metadata key. A backup's ID is its start time in UTC,
- * followed by `-manual` unless it was scheduled.
+ * followed by `-manual` unless it was scheduled, and by `-<round>` unless its round is 0. Backups are ordered by round,
+ * and then by time. A backup begins the next round if its time is before the newest backup's, so the order holds even
+ * if the clocks of their machines differ.
  *
  * Invariant: a backup exists if its manifest does. The manifest is written after the backup's other objects, and
  * deleted before them.
@@ -25,7 +27,7 @@ import { type Metadata, STATE_FILE_NAME } from '../../control/metadata/metadata.
 import { Settings } from '../../control/metadata/settings.ts';
 import { type CallOptions, isObjectError, listAll, type ObjectStore } from '../../object-store/object-store.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
-import { latestEpoch, replacedAtMs, writeHeartbeat } from '../../object-store/ownership.ts';
+import { latestEpoch, replacedAtMs, restoreClaims } from '../../object-store/ownership.ts';
 import { LAYERS_PREFIX } from '../../pageserver/remote/object-names.ts';
 import { IDENTITY_NAME } from '../storage/object-store.ts';
 import { PlatformKeys } from '../storage/platform-keys.ts';
@@ -50,6 +52,7 @@ export interface StoredBackup {
   readonly id: string;
   readonly startedAtMs: number;
   readonly isScheduled: boolean;
+  readonly round: number;
 }
 
 export interface BackupStoreOptions {
@@ -65,7 +68,7 @@ export interface BackupStoreOptions {
 
 export const STATE_PREFIX = 'state/';
 const MANIFESTS_PREFIX = 'backups/';
-const MANIFEST_NAME = /^backups\/(\d{4}-\d\d-\d\dT\d\d)-(\d\d)-(\d\d\.\d{3}Z)(-manual)?$/;
+const MANIFEST_NAME = /^backups\/(\d{4}-\d\d-\d\dT\d\d)-(\d\d)-(\d\d\.\d{3}Z)(-manual)?(?:-(\d+))?$/;
 const QUICK_TIMEOUT_MS = 30_000;
 const DAY_MS = 86_400_000;
 /** All backups share a layer, so its corruption would spoil all later ones too. Each is read again this often. */
@@ -75,7 +78,7 @@ export class BackupStore implements BackupTarget {
   readonly path: string;
   readonly partial: string;
   readonly incoming: string;
-  readonly #id: string;
+  #id: string;
   readonly #startedAtMs: number;
   readonly #staging: string;
   readonly #store: ObjectStore;
@@ -177,7 +180,10 @@ export class BackupStore implements BackupTarget {
       addIgnoreRules(this.path, [EVERYTHING]);
     }
     await this.#assertInCharge();
-    await writeHeartbeat(store, this.#options.ownerEpoch, 'stopped', call);
+    await restoreClaims(store, this.#options.ownerEpoch, call);
+    const newest = (await listBackups(store, call)).at(-1);
+    const round = newest === undefined ? 0 : newest.round + Number(this.#startedAtMs < newest.startedAtMs);
+    if (round > 0) this.#id += `-${round}`;
     await this.#options.keys.publish(store, call);
     rmSync(this.#staging, { recursive: true, force: true });
     for (const directory of [this.#staging, this.partial, this.incoming]) makeDirectories(directory, 0o700);
@@ -277,12 +283,14 @@ export async function platformOf(store: ObjectStore, options?: CallOptions): Pro
 
 /** Returns the complete backups, oldest first. It needs no key. */
 export async function listBackups(store: ObjectStore, options?: CallOptions): Promise<StoredBackup[]> {
-  return (await Array.fromAsync(listAll(store, MANIFESTS_PREFIX, options))).flatMap(({ name }) => {
+  const backups = (await Array.fromAsync(listAll(store, MANIFESTS_PREFIX, options))).flatMap(({ name }) => {
     const match = MANIFEST_NAME.exec(name);
     if (match === null) return [];
     const startedAtMs = Date.parse(match.slice(1, 4).join(':'));
-    return { id: name.slice(MANIFESTS_PREFIX.length), startedAtMs, isScheduled: match[4] === undefined };
+    const id = name.slice(MANIFESTS_PREFIX.length);
+    return { id, startedAtMs, isScheduled: match[4] === undefined, round: Number(match[5] ?? 0) };
   });
+  return backups.sort((a, b) => a.round - b.round);
 }
 
 export async function readManifest(store: ObjectStore, id: string, options?: CallOptions): Promise<Manifest> {

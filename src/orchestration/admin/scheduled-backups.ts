@@ -133,8 +133,6 @@ export class ScheduledBackups implements BackupMonitor {
     const store = await openObjectStore(this.#schedule.location);
     if ((await platformOf(store, { signal })) !== this.#options.platform) return 0;
     const backups = await listBackups(store, { signal });
-    return (
-      backups.findLast(({ isScheduled, startedAtMs }) => isScheduled && startedAtMs <= Date.now())?.startedAtMs ?? 0
-    );
+    return backups.findLast(({ isScheduled }) => isScheduled)?.startedAtMs ?? 0;
   }
 }

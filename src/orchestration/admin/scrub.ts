@@ -44,7 +44,7 @@ export interface PlatformScrubOptions extends ScrubRequest {
   readonly file: PlatformFile;
 }
 
-export interface PageserverScrub extends ScrubRequest, Omit<ScrubOptions, keyof ScrubRequest | 'isWanted' | 'now'> {
+export interface PageserverScrub extends ScrubRequest, Omit<ScrubOptions, keyof ScrubRequest | 'isWanted'> {
   readonly pageserver: PageserverClient;
   readonly safekeepersOf: (timelineId: string) => Promise<readonly SafekeeperEndpoint[]>;
 }
@@ -92,7 +92,7 @@ export async function scrubPageserver(job: PageserverScrub): Promise<ScrubReport
   const stored = await scrubStore({
     ...job,
     isWanted: filterOf(job),
-    now: Date.now,
+
     onProgress: ({ where, layers, bytes }) =>
       onProgress(`${where === 'local' ? 'layers' : 'objects'}: ${layers} checked, ${formatBytes(bytes)}`),
   });

@@ -10,7 +10,7 @@ import { rawSql } from '../../../test/raw-sql.ts';
 import { Settings } from '../../control/metadata/settings.ts';
 import { Metadata, STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
-import { claimOwnership, writeHeartbeat } from '../../object-store/ownership.ts';
+import { claimOwnership, heartbeatsOf, writeHeartbeat } from '../../object-store/ownership.ts';
 import { chooseObjectStore } from './object-store.ts';
 
 let directory: string;
@@ -73,7 +73,7 @@ test('the object store can be moved to a new location only if its contents were 
 test('a platform that was recovered from a copy of a store cannot move to the original', async () => {
   const [original, copy, moved] = [join(directory, 'original'), join(directory, 'copy'), join(directory, 'moved')];
   await chooseObjectStore(original, directory, settings);
-  await writeHeartbeat(await openObjectStore(original), 0, 'stopped');
+  await writeHeartbeat(heartbeatsOf(await openObjectStore(original), 0), 'stopped');
   cpSync(original, copy, { recursive: true });
   settings.set('owner-epoch', String(await claimOwnership(await openObjectStore(copy))));
   settings.set('object-store-url', copy);

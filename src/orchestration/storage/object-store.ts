@@ -26,6 +26,7 @@ import type { ObjectStore } from '../../object-store/object-store.ts';
 import {
   absoluteLocation,
   directoryOfStore,
+  isSameLocation,
   openObjectStore,
   withDetectedFeatures,
 } from '../../object-store/open-object-store.ts';
@@ -67,6 +68,7 @@ export async function chooseObjectStore(
   const url = chosen === DEFAULT ? join(dataDirectory, 'object-store') : chosen;
   const foundId = await storeIdAt(url);
   const id = settings.get('object-store-id');
+  const isSame = recorded !== undefined && isSameLocation(shown(recorded, dataDirectory), url);
   if (foundId !== undefined && foundId !== id) {
     const next = 'choose another bucket, prefix or directory with --object-store';
     const why =
@@ -82,11 +84,10 @@ export async function chooseObjectStore(
       assertCanRefill(dataDirectory, url);
     } else if (id !== undefined && recorded !== undefined) {
       const before = shown(recorded, dataDirectory);
-      const what = recorded === chosen ? 'is empty or is not mounted' : `does not have the contents of ${before}`;
-      const next =
-        recorded === chosen
-          ? 'restore its contents, and start again'
-          : `start with --object-store ${before}, or copy everything from there first`;
+      const what = isSame ? 'is empty or is not mounted' : `does not have the contents of ${before}`;
+      const next = isSame
+        ? 'restore its contents, and start again'
+        : `start with --object-store ${before}, or copy everything from there first`;
       const lost =
         'if the contents are permanently lost, --refill-object-store fills this store with the data that is still ' +
         'on the local disk';
@@ -95,7 +96,7 @@ export async function chooseObjectStore(
   }
   let found: string;
   try {
-    if (foundId !== undefined && recorded !== chosen) await rejectEarlierOwner(url, dataDirectory, settings);
+    if (foundId !== undefined && !isSame) await rejectEarlierOwner(url, dataDirectory, settings);
     const store = await openObjectStore(url, { retry: START_RETRY, mayCreate: true, access });
     // Check that the object store or the pageserver's disk has the branches' data. Do this even if the settings name no
     // object store yet, because the data directory may be a restored backup. The branches must then be in the backup's

@@ -12,9 +12,16 @@ import { leaveSources } from '../../control/metadata/metadata-copy.ts';
 import type { Metadata } from '../../control/metadata/metadata.ts';
 import { db } from '../../control/metadata/query.ts';
 import { Settings } from '../../control/metadata/settings.ts';
+import type { ObjectSeries } from '../../object-store/object-series.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
 import { openObjectStore } from '../../object-store/open-object-store.ts';
-import { HEARTBEAT_INTERVAL_MS, replacedAtMs, restoreClaims, writeHeartbeat } from '../../object-store/ownership.ts';
+import {
+  HEARTBEAT_INTERVAL_MS,
+  heartbeatsOf,
+  replacedAtMs,
+  restoreClaims,
+  writeHeartbeat,
+} from '../../object-store/ownership.ts';
 
 export interface OwnershipOptions {
   readonly url: string;
@@ -57,6 +64,7 @@ class OwnershipWatch implements StoreOwnership {
   readonly uploadIntervalMs: number;
   readonly #options: OwnershipOptions;
   readonly #store: ObjectStore;
+  readonly #heartbeats: ObjectSeries;
   readonly #settings: Settings;
   readonly #closing = new AbortController();
   #claimsCheckedAtMs = -Infinity;
@@ -66,6 +74,7 @@ class OwnershipWatch implements StoreOwnership {
   constructor(options: OwnershipOptions, store: ObjectStore, epoch: number) {
     this.#options = options;
     this.#store = store;
+    this.#heartbeats = heartbeatsOf(store, epoch);
     this.epoch = epoch;
     this.#settings = new Settings(options.metadata);
     this.uploadIntervalMs = options.access!.uploadIntervalMs!;
@@ -86,7 +95,7 @@ class OwnershipWatch implements StoreOwnership {
       this.#repeat(HEARTBEAT_INTERVAL_MS, async () => {
         const limits = { timeoutMs: TIMEOUT_MS, signal: this.#closing.signal };
         if (this.replaced !== undefined) return;
-        await writeHeartbeat(this.#store, this.epoch, 'running', { ...limits, lastMetadata: this.lastMetadata });
+        await writeHeartbeat(this.#heartbeats, 'running', { ...limits, lastMetadata: this.lastMetadata });
         if (performance.now() - this.#claimsCheckedAtMs < CLAIMS_INTERVAL_MS) return;
         await restoreClaims(this.#store, this.epoch, limits);
         this.#claimsCheckedAtMs = performance.now();
@@ -109,7 +118,7 @@ class OwnershipWatch implements StoreOwnership {
     await this.#loops;
     if (this.replaced !== undefined || this.#options.isCluster) return;
     const call = { timeoutMs: BRIEF_TIMEOUT_MS, lastMetadata: this.lastMetadata };
-    await writeHeartbeat(this.#store, this.epoch, 'stopped', call).catch(() => {});
+    await writeHeartbeat(this.#heartbeats, 'stopped', call).catch(() => {});
   }
 
   async #check(timeoutMs = TIMEOUT_MS): Promise<void> {

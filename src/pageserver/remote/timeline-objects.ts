@@ -123,7 +123,8 @@ export async function readIndex(store: ObjectStore, name: IndexName): Promise<Re
 /**
  * Returns a timeline's orphans: the objects that its newest index does not reference, and that no future index can
  * reference. These are older indexes, and unreferenced layers that belong to an older generation or are over a day old.
- * `objects` must have been listed before `newest` was read. `newest` is undefined if the timeline has no index.
+ * `objects` must have been listed before `newest` was read. `newest` is undefined if the timeline has no index. `nowMs`
+ * must be on the store's clock.
  *
  * Returns no objects if the newest index has a generation below `since`, which means that a pageserver with another
  * disk wrote it. The latest pageserver may then still rely on an older index (generation.ts).

@@ -11,7 +11,7 @@ import {
 } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { afterEach, beforeEach, describe, test } from 'node:test';
+import { afterEach, beforeEach, describe, mock, test } from 'node:test';
 import { crc32 } from 'node:zlib';
 import fc from 'fast-check';
 import { encodePoke, replayPoke } from '../../../test/pageserver/history-model.ts';
@@ -113,7 +113,7 @@ for (const [kind, open] of Object.entries(PLACES))
       options: {
         withStore?: boolean;
         deleteOrphans?: boolean;
-        now?: number;
+
         known?: readonly string[];
         isFenced?: boolean;
       } = {},
@@ -126,7 +126,7 @@ for (const [kind, open] of Object.entries(PLACES))
         known: new Set(options.known),
         deleteOrphans: options.deleteOrphans ?? false,
         confirmDeletion: async () => assert(options.isFenced !== true, 'fenced'),
-        now: () => options.now ?? Date.now(),
+
         onProgress: () => {},
       });
     }
@@ -292,8 +292,9 @@ for (const [kind, open] of Object.entries(PLACES))
       const after = await scrub({ withStore: true });
       assert.deepEqual([after.orphans, after.findings], [[], []]);
       // A layer object that no index references, but that the latest pageserver generation uploaded, becomes an orphan
-      // only after a day.
-      const later = await scrub({ withStore: true, now: Date.now() + ORPHAN_AGE_MS + 60_000 });
+      // only after a day on the store's clock.
+      const head = mock.method(store, 'head', async () => ({ modifiedMs: Date.now() + ORPHAN_AGE_MS + 60_000 }));
+      const later = await scrub({ withStore: true }).finally(() => head.mock.restore());
       assert.deepEqual(
         later.orphans.map(({ name }) => name),
         [objectOf(older, 2)],

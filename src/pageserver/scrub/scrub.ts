@@ -18,7 +18,7 @@ import { join } from 'node:path';
 import { randomUUID } from 'node:crypto';
 import type { Finding } from '../../api/scrub.ts';
 import { toStrataError } from '../../base/errors.ts';
-import { isObjectError, listAll } from '../../object-store/object-store.ts';
+import { isObjectError, listAll, storeTimeMs } from '../../object-store/object-store.ts';
 import type { ListedObject, ObjectStore } from '../../object-store/object-store.ts';
 import { LayerCorruptError } from '../layers/block.ts';
 import { layerFileName } from '../layers/layer-format.ts';
@@ -64,8 +64,7 @@ export interface ScrubOptions {
    * so prevents the deletion, if `generation` is no longer the latest pageserver generation.
    */
   readonly confirmDeletion?: () => Promise<void>;
-  /** Returns the current time in milliseconds since the Unix epoch. */
-  readonly now: () => number;
+
   readonly onProgress: (progress: ScrubProgress) => void;
   readonly signal?: AbortSignal;
 }
@@ -94,6 +93,7 @@ const PACE_BYTES = 8 * 1024 * 1024;
 const PACE_MS = 5;
 /** The most attempts to check a timeline that changes during the check. */
 const ATTEMPTS = 3;
+const CLOCK_TIMEOUT_MS = 10_000;
 
 export async function scrubStore(options: ScrubOptions): Promise<StoreScrub> {
   const scrub = new Scrub(options);
@@ -120,6 +120,7 @@ class Scrub {
   /** The layers that are not on the local disk, by timeline. */
   readonly #absent = new Map<string, Map<string, LayerDescription>>();
   #unpacedBytes = 0;
+  #storeTimeMs = 0;
 
   constructor(options: ScrubOptions) {
     this.#options = options;
@@ -134,6 +135,8 @@ class Scrub {
 
   async remote(store: ObjectStore): Promise<void> {
     const { isWanted, generation } = this.#options;
+    // In a store that rejects writes, no object counts as old.
+    this.#storeTimeMs = await storeTimeMs(store, { timeoutMs: CLOCK_TIMEOUT_MS }).catch(() => 0);
     const timelines = new Map<string, string>();
     const directory = this.#options.tenantId === undefined ? '' : `${this.#options.tenantId}/`;
     let highest = 0;
@@ -243,7 +246,7 @@ class Scrub {
       if (newest === undefined && this.#options.known?.has(timelineId) === true) return this.#findLost(timelineId);
       const isSame = await this.#remoteLayers(store, objects, newest, attempt);
       if (!isSame) continue;
-      const orphans = orphansOf(objects, newest, generation, this.#options.now());
+      const orphans = orphansOf(objects, newest, generation, this.#storeTimeMs);
       this.result.orphans.push(...orphans);
       if (this.#options.deleteOrphans) await this.#deleteOrphans(store, orphans);
       return;

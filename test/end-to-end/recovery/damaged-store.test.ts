@@ -49,7 +49,7 @@ test('the loss of the newest metadata object is noticed', scaled(), async () => 
 
 test('nothing is lost with a corrupt object that all branches need', scaled(), async () => {
   const shared = ['^platform', '^keyring/\\w+-\\w+$', '^metadata/.*-0{8}$', `^indexes/${TEMPLATE_TENANT_ID}`];
-  for (const pattern of [...shared, 'heartbeat$']) await corrupt(pattern);
+  for (const pattern of [...shared, 'heartbeat']) await corrupt(pattern);
   assert.deepEqual((await machines.recover('--accept-takeover')).damage, []);
   platform = await machines.start();
   assert.equal(await platform.psql('UPDATE t SET n = 2; TABLE t'), '2');

@@ -72,7 +72,8 @@ function testSample(name: string): void {
     sample = new UnpackedSample(name);
     await sample.replaceSources();
     const env = sample.clockAfter(1);
-    if (sample.isBucket) await runCommand(sample.recovery, { ...process.env, ...env });
+    const briefWait = { STRATA_TEST_OWNER_HEARTBEAT_MS: '100' };
+    if (sample.isBucket) await runCommand(sample.recovery, { ...process.env, ...env, ...briefWait });
     platform = await TestPlatform.start({ dataDir: sample.dataDir, env });
   });
   after(async () => {

@@ -1,6 +1,6 @@
 /** Replaces a platform that follows a source, while that platform keeps running without its object store. */
 import assert from 'node:assert/strict';
-import { mkdtempSync, renameSync, rmSync, utimesSync } from 'node:fs';
+import { mkdtempSync, renameSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
@@ -60,10 +60,10 @@ void describe('a platform follows a source without its object store, and is repl
   });
 
   test('taking a slot that has a reader needs a confirmation, even if the store looks unused', async () => {
-    utimesSync(join(movedStore, 'owners', '00000000.heartbeat'), 0, 0);
+    const env = { ...process.env, STRATA_TEST_OWNER_HEARTBEAT_MS: '100' };
     const keyFile = join(old.dataDir, 'recovery-key');
     await assert.rejects(
-      runCommand(['recover', '--data-dir', dataDir, '--object-store', movedStore, '--key-file', keyFile], process.env),
+      runCommand(['recover', '--data-dir', dataDir, '--object-store', movedStore, '--key-file', keyFile], env),
       /a platform still reads the slot strata_/,
     );
     assert.equal(await source.sql(`SELECT count(*) FROM pg_replication_slots WHERE slot_name ~ '_owner_'`), '0');

@@ -30,7 +30,7 @@ test('a recovery that is rejected leaves the store to its platform', async () =>
   await assert.rejects(recover('--accept-takeover', '--key-file', otherKey), /wrong recovery key/);
   await assert.rejects(recover('--accept-takeover', '--data-dir', platform.dataDir), /has the data of a platform/);
   await assert.rejects(recover('--object-store', join(machines.directory, 'nothing')), /check --object-store/);
-  assert.deepEqual(readdirSync(join(machines.store, 'owners')), ['00000000.heartbeat']);
+  for (const name of readdirSync(join(machines.store, 'owners'))) assert.match(name, /^00000000\.heartbeat/);
 });
 
 test('commands read a key with comments from a file or from standard input', () => {

@@ -101,7 +101,8 @@ test('a restart repeats no backup, and a manual backup replaces only a manual on
   const listed = JSON.parse((await recover('--list', '-o', 'json')).stdout) as ListedBackup[];
   assert.deepEqual(listed.map(({ id }) => id).slice(0, -1), scheduled);
   await assert.rejects(platform.cli(['backup', '--no-encrypt', location]), /contains encrypted backups/);
-  writeFileSync(join(location, 'owners/00000001.heartbeat'), '');
+  mkdirSync(join(location, 'owners'));
+  writeFileSync(join(location, 'owners/00000001'), '');
   await assert.rejects(platform.cli(['backup', '--encrypt', location]), /the platform that replaced this one/);
   const headers = { authorization: `Bearer ${platform.apiKey}` };
   const metrics = await (await fetch(`http://127.0.0.1:${platform.httpPort}/metrics`, { headers })).text();
