@@ -101,6 +101,32 @@ test('relaxing a rule copies only the affected tables, reads no other, and equal
   assert('needsCopy' in (await relax({ ...kinds, label: 'text' }, more)));
 });
 
+test('a masked code does not collide with the codes that its sequence numbers later', async () => {
+  const defaults = {
+    plain: `nextval('#')::text`,
+    padded: `lpad(nextval('#')::text, 6, '0')`,
+    prefixed: `'A-' || to_char(nextval('#'), 'FM00000')`,
+    dated: `'2701' || lpad(nextval('#')::text, 4, '0')`,
+    suffixed: `nextval('#') || '/27'`,
+  };
+  const tables = Object.entries(defaults).map(
+    ([name, sql]) => `CREATE SEQUENCE ${name}_seq;
+      CREATE TABLE ${name} (digits int, code varchar(9) UNIQUE DEFAULT ${sql.replace('#', `${name}_seq`)})`,
+  );
+  const insert = (count: number): string =>
+    [...Object.keys(defaults), 'hidden', 'shown']
+      .map((name) => `INSERT INTO ${name} SELECT generate_series(1, ${count})`)
+      .join(';');
+  const copy = await servers.create(`${tables.join(';')}; CREATE TABLE hidden (digits int, id serial UNIQUE);
+    CREATE TABLE shown (digits int, id int UNIQUE DEFAULT nextval('hidden_id_seq')); ${insert(99)}`);
+  const rules = Object.keys(defaults).map((name) => [name, { digits: 'keep', code: 'hash' }] as const);
+  const shared = { hidden: { digits: 'keep', id: 'hash' }, shown: { digits: 'keep', id: 'keep' } } as const;
+  await copy.fill(rulesOf({ ...Object.fromEntries(rules), ...shared }));
+  await copy.inSource('INSERT INTO plain VALUES (100)');
+  await copy.refresh();
+  await copy.inCopy(insert(1000));
+});
+
 test('new columns and tables arrive blank, within their constraints, until they have rules', async () => {
   const copy = await servers.create(`CREATE TABLE t (id int PRIMARY KEY, email text); CREATE TABLE other (n int);
     INSERT INTO t VALUES (1, 'Bl4nk@corp.test'), (2, NULL); INSERT INTO other VALUES (1)`);

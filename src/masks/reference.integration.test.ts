@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { slow } from '../../test/extent.ts';
 import { type MaskedCopy, rulesOf, Servers, type ShortRules } from '../../test/harness/masks/masked-copies.ts';
-import type { MaskRules } from '../api/masks/rules.ts';
+import { type MaskRules, unlessSeed } from '../api/masks/rules.ts';
 
 const servers = new Servers();
 before(() => servers.start());
@@ -136,6 +136,30 @@ test('credentials are masked although production never changed them, and stated 
   assert.deepEqual(await keptIn(copy, 'api_tokens'), ['1 *']);
   assert.deepEqual(await keptIn(copy, 'logs'), []);
   assert.doesNotMatch(JSON.stringify(rules), /changeme|Hello|add_issues/);
+});
+
+test('unless_seed keeps the switches of seed rows, but not those of a row that only has the same ID', async () => {
+  const both = `INSERT INTO users VALUES (1, 'admin', true, 'sesame');
+    INSERT INTO lang VALUES (1, 1, 'en', true, '%d.%m'), (2, 1, 'de', true, NULL)`;
+  const [off, gone] = [unlessSeed({ kind: 'constant', value: 'false' }), unlessSeed({ kind: 'null' })];
+  const [copy] = await masked(
+    `CREATE TABLE users (id int PRIMARY KEY, login text UNIQUE, koscher bool, wort text);
+    CREATE TABLE lang (id int PRIMARY KEY, created_by int, code text UNIQUE, translatable bool, format text);
+    CREATE TABLE meals (id int PRIMARY KEY, user_id int, koscher bool)`,
+    `${both}; INSERT INTO users VALUES (2, 'demo', true); INSERT INTO meals VALUES (1, 1, true), (2, 2, true)`,
+    `${both}; INSERT INTO users VALUES (2, 'ann', true); INSERT INTO meals VALUES (1, 1, true), (2, 7, true);
+    INSERT INTO lang VALUES (3, 2, 'fr', true, 'a b'); UPDATE lang SET format = 'd m y'`,
+    {
+      users: { id: 'keep', login: 'username', koscher: off, wort: gone },
+      lang: { id: 'keep', created_by: 'keep', code: 'keep', translatable: off, format: gone },
+      meals: { id: 'keep', user_id: 'keep', koscher: off },
+    },
+  );
+  assert.deepEqual(await keptIn(copy, 'users'), ['1 admin true *', '2 * * null']);
+  assert.deepEqual(await keptIn(copy, 'meals'), ['1 1 true', '2 7 *']);
+  await copy.inSource(`UPDATE lang SET format = '%d.%m', created_by = NULL WHERE id = 1`);
+  assert.deepEqual((await copy.refresh()).copiedTables, []);
+  assert.deepEqual(await keptIn(copy, 'lang'), ['1 null en true %d.%m', '2 1 de true *', '3 2 fr * *']);
 });
 
 test('keys stay unique and foreign keys match, even if every possible value is in use', async () => {

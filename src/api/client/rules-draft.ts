@@ -1,8 +1,35 @@
-/** Writes suggested rules into a new or an existing rules file. Existing rules and comments do not change. */
-import { type Document, isAlias, isMap, isScalar, type Node, Pair, parseDocument, Scalar, visit, YAMLMap } from 'yaml';
-import { isMarked, joinName, parseRules, type WrittenRule } from '../masks/rules-document.ts';
+/**
+ * Writes rules files: suggested rules into a new or an existing file, and the rules of a masked branch. Existing rules
+ * and comments do not change, except that drafted rules learn of a new reference.
+ */
+import {
+  Document,
+  isAlias,
+  isCollection,
+  isMap,
+  isNode,
+  isScalar,
+  type Node,
+  Pair,
+  parseDocument,
+  Scalar,
+  visit,
+  YAMLMap,
+} from 'yaml';
+import { hasSeedChoice, type MaskRule, unlessSeed } from '../masks/rules.ts';
+import {
+  isMarked,
+  joinName,
+  parseRule,
+  parseRules,
+  REVIEW,
+  type RulesDocument,
+  UNLESS_SEED,
+  withoutMark,
+  type WrittenRule,
+} from '../masks/rules-document.ts';
 import type { SuggestedColumn, SuggestedTable } from '../v2/masks/masks.ts';
-import { type RulesFile, tableKey, withLineFeeds, YAML_OPTIONS } from './rules-file.ts';
+import { COLUMN_DEPTH, type RulesFile, tableKey, typeConstants, withLineFeeds, YAML_OPTIONS } from './rules-file.ts';
 
 export interface Draft {
   readonly text: string;
@@ -37,6 +64,13 @@ export function draftRules(
   for (const { database, schema, name, columns, is_empty: isEmpty, note } of tables) {
     const rules = known.get(joinName([database, schema, name]));
     const missing = columns.filter((column) => !rules?.columns.some((each) => each.name === column.name));
+    for (const { name: column, rule } of hasNewReference ? (rules?.columns ?? []) : []) {
+      const suggested = columns.find((each) => each.name === column);
+      if (suggested === undefined || !lacksOnlySeeds(rule, suggested)) continue;
+      const key = tableKey(yaml, database, schema, name);
+      if (!addSeedChoice(yaml.getIn(['databases', database, 'tables', key]), column)) continue;
+      added.push({ name: `${database}: ${key}.${column}`, type: suggested.type, rule: suggested.rule });
+    }
     if (rules !== undefined && (rules.isEmpty === true || missing.length === 0)) continue;
     const key = (rules && tableKey(yaml, database, schema, name)) ?? joinName([schema, name]);
     const parent = ['databases', database, 'tables'].reduce(mappingAt, yaml.contents as YAMLMap);
@@ -52,8 +86,42 @@ export function draftRules(
   }
   if (!isChanged) return { text: file!.text, added };
   const indent = /^ +(?=[^\s#])/m.exec(before)?.[0].length ?? 2;
+  if (isJson) typeConstants(yaml);
   const text = isJson ? `${JSON.stringify(yaml.toJS(), undefined, indent)}\n` : yaml.toString({ indent, lineWidth: 0 });
   return { text: file?.text.includes('\r\n') === true ? text.replaceAll('\n', '\r\n') : text, added };
+}
+
+/** Returns the file for the rules that the API has returned. */
+export function rulesText(document: RulesDocument, isJson: boolean): string {
+  if (isJson) return `${JSON.stringify(document, undefined, 2)}\n`;
+  // The default schema quotes each string that would be read as another type.
+  const yaml = new Document(document, { aliasDuplicateObjects: false });
+  visit(yaml, {
+    Pair(_, { value }, path) {
+      if (path.length !== COLUMN_DEPTH) return;
+      if (isCollection(value)) value.flow = true;
+      else if (isScalar(value) && value.value === 'null') value.value = null;
+    },
+  });
+  return yaml.toString({ lineWidth: 0 });
+}
+
+/** Returns true if the rule is what a draft without a reference has instead of the suggested one. */
+function lacksOnlySeeds(rule: MaskRule, suggested: SuggestedColumn): boolean {
+  const wanted = parseRule(withoutMark(suggested.rule), []);
+  return !hasSeedChoice(rule) && hasSeedChoice(wanted) && JSON.stringify(unlessSeed(rule)) === JSON.stringify(wanted);
+}
+
+/** Puts `unless_seed` around a column's rule, inside its mark. Returns false if the rule comes from another table. */
+function addSeedChoice(table: unknown, column: string): boolean {
+  const own = isMap(table) ? table.items.find(({ key }) => isScalar(key) && key.value === column) : undefined;
+  const pair = isMap(own?.value) && own.value.has(REVIEW) ? own.value.items[0] : own;
+  if (!isNode(pair?.value)) return false;
+  const wrapper = Object.assign(new YAMLMap(), { flow: true, comment: pair.value.comment });
+  pair.value.comment = null;
+  wrapper.items.push(new Pair(new Scalar(UNLESS_SEED), pair.value));
+  pair.value = wrapper;
+  return true;
 }
 
 /** The comment at the top of the file stays there. */

@@ -1,8 +1,22 @@
 /**
  * A file of masking rules, in YAML or JSON. It is read without YAML's implicit types, so that a column named `no` and
- * the constant `007` stay as they were written.
+ * the constant `007` stay as they were written. Only a constant that is JSON's spelling of another type gets that type.
  */
-import { type Document, isMap, isNode, isScalar, isSeq, LineCounter, parseDocument, visit, type YAMLError } from 'yaml';
+import {
+  type Document,
+  isAlias,
+  isMap,
+  isNode,
+  isPair,
+  isScalar,
+  isSeq,
+  LineCounter,
+  type Node,
+  type Pair,
+  parseDocument,
+  visit,
+  type YAMLError,
+} from 'yaml';
 import {
   type DocumentPath,
   parseRules,
@@ -15,11 +29,12 @@ import {
 import { firstProblems } from '../v2/masks/problems.ts';
 import type { MaskProblem } from '../v2/masks/masks.ts';
 import { CliError } from '../../base/cli-error.ts';
+import { excessOffset, excessPath, TOO_LARGE } from './rules-size.ts';
 
-export const YAML_OPTIONS = { schema: 'failsafe', merge: true, logLevel: 'error' } as const;
+/** The library's search for duplicate keys takes quadratic time, so `RulesFile` has its own. */
+export const YAML_OPTIONS = { schema: 'failsafe', merge: true, uniqueKeys: false, logLevel: 'error' } as const;
 
 const SYNTAX_HINTS: Readonly<Partial<Record<YAMLError['code'], string>>> = {
-  DUPLICATE_KEY: 'this name is listed twice: remove one of them',
   TAB_AS_INDENT: 'the line is indented with a tab: use spaces',
   MULTIPLE_DOCS: 'the file has a second document: remove the line "---"',
 };
@@ -32,7 +47,9 @@ const LINE_HINTS: readonly (readonly [RegExp, string])[] = [
 const SYNTAX_HINT = 'check the indentation, and put a value that has a colon, a comma or a "#" in quotes';
 
 /** The number of YAML nodes above the entry of a column. */
-const COLUMN_DEPTH = 10;
+export const COLUMN_DEPTH = 10;
+const DEPTH_MAX = 200;
+const JSON_LITERAL = /^(?:true|false|-?(?:0|[1-9]\d*)(?:\.\d+)?(?:e[+-]?\d{1,2})?)$/i;
 /** Matches a rule's word and comment, if a draft before release 0.20.0 has marked it as a doubtful copy. */
 const DOUBTED_COPY = /^keep#\s*REVIEW.*(kept|joined)|^(scramble)?#\s*REVIEW.*(: kept|"keep"|only the day)/;
 
@@ -46,13 +63,21 @@ export class RulesFile {
   readonly #badColumns: DocumentPath[] = [];
   readonly #lines = new LineCounter();
   readonly #yaml: Document;
+  /** The entries of each mapping, by their keys. */
+  readonly #pairs = new Map<unknown, Map<unknown, Pair>>();
 
   /** Throws a `CliError` with the line of each mistake. With `skipsBadRules`, those in columns' rules do not throw. */
   constructor(path: string, text: string, { skipsBadRules = false } = {}) {
     this.path = path;
     this.text = text;
-    this.#yaml = parseDocument(withLineFeeds(text), { ...YAML_OPTIONS, lineCounter: this.#lines, prettyErrors: false });
+    const source = withLineFeeds(text);
+    const excess = excessOffset(source);
+    if (excess !== undefined)
+      throw new CliError(`${path}:${source.slice(0, excess).split('\n').length}: ${TOO_LARGE}`, 2);
+    this.#yaml = parseDocument(source, { ...YAML_OPTIONS, lineCounter: this.#lines, prettyErrors: false });
     this.document = this.#read();
+    const excessive = excessPath(this.document);
+    if (excessive !== undefined) throw this.#error(this.#offsetOf(excessive), TOO_LARGE);
     const isReadable = this.#parse();
     if (!isReadable || (this.mistakes.length > 0 && !skipsBadRules)) {
       throw new CliError(firstProblems(this.mistakes).join('\n'), 2);
@@ -110,12 +135,42 @@ export class RulesFile {
       const hint = LINE_HINTS.find(([pattern]) => pattern.test(this.#lineAt(error.pos[0])))?.[1] ?? SYNTAX_HINT;
       throw this.#error(error.pos[0], SYNTAX_HINTS[error.code] ?? `invalid YAML (${error.message}): ${hint}`);
     }
+    const anchors = new Map<string, Node>();
+    let aliasOffset = 0;
+    const enter = (node: Node, path: readonly unknown[]): void => {
+      if (node.anchor !== undefined) anchors.set(node.anchor, node);
+      if (path.length > DEPTH_MAX) throw this.#error(node.range![0], `the rule is nested too deeply: ${SYNTAX_HINT}`);
+    };
+    const checkMerged = (node: Node, target: Node, path: readonly unknown[]): void => {
+      const pair = path.findLast(isPair);
+      if (isMap(target) || !isScalar(pair?.key) || typeof pair.key.value !== 'symbol' || pair.key === node) return;
+      throw this.#error(node.range![0], '"<<" needs the alias of a mapping, as in "<<: *name"');
+    };
     visit(this.#yaml, {
-      Alias: (_, alias) => {
-        if (alias.resolve(this.#yaml) !== undefined) return;
-        throw this.#error(alias.range![0], `"*${alias.source}" names no anchor: put it in quotes`);
+      Alias: (_, alias, path) => {
+        const target = anchors.get(alias.source);
+        aliasOffset = alias.range![0];
+        if (target === undefined)
+          throw this.#error(aliasOffset, `"*${alias.source}" names no anchor: put it in quotes`);
+        if (path.includes(target)) throw this.#error(aliasOffset, `"*${alias.source}" is inside its anchor: remove it`);
+        if (!isSeq(target)) checkMerged(alias, target, path);
       },
-      Scalar: (role, scalar) => {
+      Seq: (_, seq, path) => enter(seq, path),
+      Map: (_, map, path) => {
+        enter(map, path);
+        const pairs = new Map<unknown, Pair>();
+        for (const pair of map.items) {
+          const key = isAlias(pair.key) ? (anchors.get(pair.key.source) ?? pair.key) : pair.key;
+          const name = isScalar(key) ? key.value : key;
+          const offset = (isNode(pair.key) ? pair.key : map).range?.[0] ?? 0;
+          if (pairs.has(name)) throw this.#error(offset, 'this name is listed twice: remove one of them');
+          pairs.set(name, pair);
+        }
+        this.#pairs.set(map, pairs);
+      },
+      Scalar: (role, scalar, path) => {
+        enter(scalar, path);
+        checkMerged(scalar, scalar, path);
         const text = String(scalar.value);
         if (/[\0\uFFFD]/.test(text)) {
           throw this.#error(scalar.range![0], 'the line is not valid UTF-8: save the file as UTF-8');
@@ -130,10 +185,12 @@ export class RulesFile {
         if (isDoubted && !(isMap(rule) && rule.has(REVIEW))) pair.value = this.#yaml.createNode({ [REVIEW]: rule });
       },
     });
+    const inexact = typeConstants(this.#yaml);
+    if (inexact !== undefined) throw this.#error(inexact, 'the number has too many digits: put it in quotes');
     try {
       return (this.#yaml.toJS({ maxAliasCount: 10_000 }) ?? {}) as RulesDocument;
     } catch (cause) {
-      throw this.#error(0, `invalid YAML (${(cause as Error).message}): correct the aliases`);
+      throw this.#error(aliasOffset, `invalid YAML (${(cause as Error).message}): correct the aliases`);
     }
   }
 
@@ -147,9 +204,9 @@ export class RulesFile {
         [node, offset] = [entry, entry.range![0]];
         continue;
       }
-      const pair = isMap(node) ? node.items.find(({ key }) => isScalar(key) && key.value === name) : undefined;
+      const pair = this.#pairs.get(node)?.get(name);
       if (pair === undefined || !isScalar(pair.key)) break;
-      [node, offset] = [pair.value, pair.key.range![0]];
+      [node, offset] = [pair.value, pair.key.range?.[0] ?? offset];
     }
     return offset;
   }
@@ -161,6 +218,30 @@ export class RulesFile {
   #error(offset: number, message: string): CliError {
     return new CliError(`${this.path}:${Math.max(1, this.#lines.linePos(offset).line)}: ${message}`, 2);
   }
+}
+
+/**
+ * Gives the constants that were written without quotes their JSON types. That of a column changes only if its text
+ * stays the same, because an alias can use it in a document too. Returns the position of an inexact number.
+ */
+export function typeConstants(yaml: Document): number | undefined {
+  let inexact: number | undefined;
+  visit(yaml, {
+    Scalar(role, scalar, path) {
+      if (role === 'key' || scalar.type !== 'PLAIN' || path.length <= COLUMN_DEPTH + 1) return;
+      const keys = path.slice(COLUMN_DEPTH + 1).flatMap((each) => (isPair(each) ? String(each.key) : []));
+      if (!keys.includes('constant')) return;
+      const text = String(scalar.value);
+      const isInDocument = keys.includes('json') || keys.includes('yaml');
+      if (isInDocument && /^(null|~)$/i.test(text)) scalar.value = null;
+      if (!JSON_LITERAL.test(text)) return;
+      const value = JSON.parse(text.toLowerCase()) as boolean | number;
+      const isSame = String(value) === text;
+      if (isInDocument || isSame) scalar.value = value;
+      if (isInDocument && !isSame && /\d{16}/.test(text.replace('.', ''))) inexact ??= scalar.range![0];
+    },
+  });
+  return inexact;
 }
 
 /** Reads one rule, written as in a file. `source` names its origin in errors. */

@@ -1,13 +1,16 @@
 /**
  * The syntax of masking rules (docs/reference/masking-rules.md). The rules file is this document as YAML or JSON, and
- * the API takes it as JSON. Any scalar may be a string, because the file is read without YAML's implicit types.
+ * the API takes it as JSON. Any scalar may be a string, because the file is read without YAML's implicit types. Only
+ * the type of a constant in a document matters.
  */
 import { StrataError } from '../../base/errors.ts';
 import {
+  alternativesOf,
   canReveal,
   type DatabaseRules,
   DEFAULT_SHIFT_DAYS,
   finalRulesOf,
+  hasSeedChoice,
   isDocumentRule,
   type JsonPathRule,
   type MaskRule,
@@ -15,6 +18,7 @@ import {
   PLAUSIBLE_KINDS,
   type RowFilter,
   type TableRules,
+  unlessSeed,
   type ValueRule,
 } from './rules.ts';
 
@@ -39,6 +43,9 @@ export class RulesError extends StrataError {
 /** `{REVIEW: RULE}` marks the drafted rule of a column, which can show personal data. */
 export const REVIEW = 'REVIEW';
 
+/** `{unless_seed: RULE}` applies a rule only to the cells that the reference does not have. */
+export const UNLESS_SEED = 'unless_seed';
+
 const SHIFT_DAYS_MAX = 36_500;
 /** bcrypt ignores further bytes. */
 const PASSWORD_BYTES_MAX = 72;
@@ -54,8 +61,11 @@ const OPTIONS = {
   json: ['others'],
   yaml: ['others'],
   sql: ['mask'],
+  [UNLESS_SEED]: [],
 } as const;
 const DATABASE_KEYS = ['tables', 'filters', 'large_objects', 'comments', 'defaults', 'new_columns', 'reviewed_objects'];
+/** Matches a path in the syntax of SQL/JSON, or of Postgres' operators. */
+const FOREIGN_PATH = /^\$[.[]|\[(\d+|\*)?\]|->/;
 const NAME_PART = /"((?:[^"]|"")+)"|([^".]+)/y;
 
 /** Receives a mistake in the rule of a column, and the path of that column. The column then has no rule. */
@@ -105,9 +115,33 @@ export function withoutMark(written: unknown): unknown {
   return isMarked(written) ? written[REVIEW] : written;
 }
 
+/** Returns the document that `parseRules` reads as these rules. It has no seeds. */
+export function writeRules({ reference, databases }: MaskRules): RulesDocument {
+  const keyOf = ({ schema, name }: Pick<TableRules, 'schema' | 'name'>): string => joinName([schema, name]);
+  const columnsOf = ({ isEmpty, columns }: TableRules) =>
+    isEmpty === true ? 'empty' : Object.fromEntries(columns.map(({ name, rule }) => [name, writeRule(rule)]));
+  const fieldsFor = ({ tables, filters = [], reviewedObjects = [], ...options }: DatabaseRules) => ({
+    ...(options.largeObjects === 'keep' && { large_objects: 'keep' }),
+    ...(options.comments === 'keep' && { comments: 'keep' }),
+    ...(options.defaults === 'keep' && { defaults: 'keep' }),
+    ...(options.newColumns === 'blank' && { new_columns: 'blank' }),
+    ...(reviewedObjects.length > 0 && { reviewed_objects: reviewedObjects }),
+    ...(filters.length > 0 && { filters: Object.fromEntries(filters.map((each) => [keyOf(each), each.condition])) }),
+    tables: Object.fromEntries(tables.map((table) => [keyOf(table), columnsOf(table)])),
+  });
+  return {
+    ...(reference !== undefined && { reference }),
+    databases: Object.fromEntries(databases.map((database) => [database.name, fieldsFor(database)])),
+  };
+}
+
 /** Returns a rule in its shortest written form. */
 export function writeRule(rule: MaskRule): WrittenRule {
-  if (rule.kind === 'constant') return { constant: rule.value };
+  if ('keepsSeeds' in rule) {
+    const { keepsSeeds: _, ...plain } = rule;
+    return { [UNLESS_SEED]: writeRule(plain) };
+  }
+  if (rule.kind === 'constant') return { constant: rule.isJson ? (JSON.parse(rule.value) as unknown) : rule.value };
   if (rule.kind === 'password') return { password: rule.value };
   if (rule.kind === 'sql') return { sql: rule.expression, ...(rule.mask && { mask: writeRule(rule.mask) }) };
   if (rule.kind === 'cases') {
@@ -115,7 +149,11 @@ export function writeRule(rule: MaskRule): WrittenRule {
   }
   if (rule.kind === 'shift') return { shift: rule.days, ...(rule.keepsOrder === true && { keep_order: true }) };
   if (!isDocumentRule(rule)) return rule.kind;
-  const paths = rule.paths.map((each) => [joinName(each.path), writeRule(each.rule)]);
+  const paths = rule.paths.map(({ path, rule: its }) => {
+    const text = joinName(path);
+    const isMistaken = FOREIGN_PATH.test(text) && !text.includes('"');
+    return [isMistaken ? path.map((key) => `"${key}"`).join('.') : text, writeRule(its)];
+  });
   return { [rule.kind]: Object.fromEntries(paths), others: rule.others };
 }
 
@@ -213,6 +251,7 @@ export function parseRule(value: unknown, path: DocumentPath): MaskRule {
   const fields = fieldsOf(value, path, [kind, ...OPTIONS[kind as keyof typeof OPTIONS]]);
   const at = [...path, kind];
   if (kind === 'constant') return { kind, value: textOf(fields[kind], at) };
+  if (kind === UNLESS_SEED) return parseUnlessSeed(fields[kind], at);
   if (kind === 'password') return parsePassword(fields[kind], at);
   if (kind === 'shift') return parseShift(fields, path);
   if (kind === 'json' || kind === 'yaml') {
@@ -226,6 +265,12 @@ export function parseRule(value: unknown, path: DocumentPath): MaskRule {
   if (!['keep', 'null', 'constant', 'sql', 'cases'].includes(mask.kind)) return { kind: 'sql', expression, mask };
   const hint = 'use a mask such as hash or email, or remove "mask"';
   throw new RulesError([...path, 'mask'], `the rule ${mask.kind} cannot mask the result of an expression: ${hint}`);
+}
+
+function parseUnlessSeed(value: unknown, path: DocumentPath): MaskRule {
+  const rule = parseRule(value, path);
+  if (!alternativesOf(rule).some(({ kind }) => kind === 'password')) return unlessSeed(rule);
+  throw new RulesError(path, `the passwords of a reference are never kept: remove "${UNLESS_SEED}"`);
 }
 
 function parseCases(entries: readonly unknown[], path: DocumentPath): MaskRule {
@@ -270,12 +315,19 @@ function parseShift(fields: RulesDocument, path: DocumentPath): ValueRule {
 
 function parsePathRule(key: string, value: unknown, path: DocumentPath): JsonPathRule {
   // Reject a path in SQL/JSON syntax. It would match nothing, and so leave the value unmasked under `others: keep`.
-  const parts = /^\$[.[]|\[(\d+|\*)?\]|->/.test(key) && !key.includes('"') ? undefined : splitName(key);
+  const parts = FOREIGN_PATH.test(key) && !key.includes('"') ? undefined : splitName(key);
   if (parts === undefined) {
     const hint = 'separate keys and indexes by dots, as in contacts.*.email, and put an unusual key in double quotes';
     throw new RulesError(path, `invalid JSON path ${shown(key)}: ${hint}`);
   }
+  const constant = isMapping(value) && Object.keys(value).join() === 'constant' ? value['constant'] : null;
+  if (constant !== null && typeof constant !== 'string') {
+    return { path: parts, rule: { kind: 'constant', value: JSON.stringify(constant), isJson: true } };
+  }
   const rule = parseRule(value, path);
+  if (hasSeedChoice(rule)) {
+    throw new RulesError(path, `a seed document is kept as a whole, whatever its paths have: remove "${UNLESS_SEED}"`);
+  }
   if (!isDocumentRule(rule) && rule.kind !== 'sql' && rule.kind !== 'cases') return { path: parts, rule };
   throw new RulesError(path, `the rule ${rule.kind} cannot apply to a JSON path: use a longer path, or another rule`);
 }

@@ -35,12 +35,17 @@ export const NEWEST_MASK_VERSION: MaskVersion = 4;
 /** The first version whose rule `phone` cannot produce a stranger's number. */
 export const UNASSIGNED_PHONES: MaskVersion = 4;
 
+/** A rule that states its result also applies to the values of the reference, unless it has `keepsSeeds`. */
+interface SeedChoice {
+  readonly keepsSeeds?: true;
+}
+
 /** A rule for one value: a cell, an element of an array, or a part of a JSON document. */
 export type ValueRule =
   | { readonly kind: 'keep' }
-  | { readonly kind: 'null' }
-  /** `value` is in the text format of the column's type. In a JSON document, it becomes a string. */
-  | { readonly kind: 'constant'; readonly value: string }
+  | ({ readonly kind: 'null' } & SeedChoice)
+  /** `value` is in the text format of the column's type. In a document, it is a string, or JSON with `isJson`. */
+  | ({ readonly kind: 'constant'; readonly value: string; readonly isJson?: true } & SeedChoice)
   /** Replaces a password hash with the hash of `value`, in the same format. */
   | { readonly kind: 'password'; readonly value: string }
   | { readonly kind: PlausibleKind }
@@ -78,7 +83,7 @@ export type MaskRule =
    * An expression over the row's original columns. It runs in the source, without superuser privileges. The worker
    * applies `mask` to its result. That is never `keep`, `null`, `constant`, `sql` or `cases`.
    */
-  | { readonly kind: 'sql'; readonly expression: string; readonly mask?: MaskRule }
+  | ({ readonly kind: 'sql'; readonly expression: string; readonly mask?: MaskRule } & SeedChoice)
   /** Each row gets the rule of the first case whose condition is true for it. */
   | { readonly kind: 'cases'; readonly cases: readonly RuleCase[]; readonly otherwise: MaskRule };
 
@@ -155,6 +160,21 @@ export function alternativesOf(rule: MaskRule): MaskRule[] {
 /** Returns the rules that produce a column's values: those of all cases, and the mask of an expression that has one. */
 export function finalRulesOf(rule: MaskRule): MaskRule[] {
   return alternativesOf(rule).map((each) => (each.kind === 'sql' ? (each.mask ?? each) : each));
+}
+
+/** Returns the rule that leaves the values of the reference alone, as most computed masks do anyway. */
+export function unlessSeed(rule: MaskRule): MaskRule {
+  if (rule.kind === 'cases') {
+    const cases = rule.cases.map((each) => ({ ...each, rule: unlessSeed(each.rule) }));
+    return { ...rule, cases, otherwise: unlessSeed(rule.otherwise) };
+  }
+  const statesResult = rule.kind === 'null' || rule.kind === 'constant' || (rule.kind === 'sql' && !rule.mask);
+  return statesResult ? { ...rule, keepsSeeds: true } : rule;
+}
+
+/** Returns true if the rule or one of its cases is written with `unless_seed`. */
+export function hasSeedChoice(rule: MaskRule): boolean {
+  return alternativesOf(rule).some((each) => 'keepsSeeds' in each);
 }
 
 /** Returns true if the rule can let original values through. */

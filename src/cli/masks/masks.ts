@@ -1,4 +1,4 @@
-/** `strata masks suggest | check | preview | status | schedule | purge`. */
+/** `strata masks suggest | check | preview | rules | status | schedule | purge`. */
 import { existsSync, statSync, writeFileSync } from 'node:fs';
 import { Command } from 'commander';
 import { parseRules } from '../../api/masks/rules-document.ts';
@@ -26,8 +26,17 @@ Guesses a rule for each column from its name, its type, its constraints and a
 sample of its values, and lists the decisions that remain, by importance. The
 file can quote sampled codes and keys that consist of known words, constants of
 the schema, and a column's most common digit or boolean, but no other sampled
-value. Review every rule before you use the file, and keep it in git.`,
-  examples: ['strata masks suggest main --file masks.yaml'],
+value. Review every rule before you use the file, and keep it in git.
+
+A developer gets rules only for the new columns of the branch, to propose with
+"strata merge-requests create --masking-rules".`,
+  examples: ['strata masks suggest main --file masks.yaml', 'strata masks suggest ada-dev --file new-rules.yaml'],
+};
+const RULES_HELP: CommandHelp = {
+  notes: `
+The rules include those that merge requests have added. Comments and anchors of
+the original file are not stored.`,
+  examples: ['strata masks rules safe --file masks.yaml'],
 };
 const CHECK_HELP: CommandHelp = {
   notes: `
@@ -49,6 +58,7 @@ export function masksCommand(context: CliContext): Command {
     .addCommand(suggestCommand(context))
     .addCommand(checkCommand(context))
     .addCommand(previewCommand(context))
+    .addCommand(rulesCommand(context))
     .addCommand(statusCommand(context))
     .addCommand(scheduleCommand(context))
     .addCommand(purgeCommand(context))
@@ -106,6 +116,25 @@ function checkCommand(context: CliContext): Command {
           );
         },
       });
+    });
+}
+
+function rulesCommand(context: CliContext): Command {
+  return projectCommand('rules', 'print the current rules of a masked branch as a rules file', RULES_HELP)
+    .argument('<branch>', 'name or ID of the masked branch')
+    .option('--file <path>', 'write this new file, as JSON if it ends with .json (default: standard output)')
+    .action(async (branch: string, { file: path, ...options }: ProjectOptions & { readonly file?: string }) => {
+      const target = path === undefined ? undefined : pathIn(context, path);
+      if (target !== undefined && existsSync(target) && statSync(target).size > 0) {
+        throw new CliError(`${path} exists, and would lose its comments and edits: delete it, or name another file`, 2);
+      }
+      const { api, params } = await openBranch(context, { ...options, branch });
+      const { rules } = await api.request('GET /projects/:project/branches/:branch/masks/rules', params);
+      const { rulesText } = await import('../../api/client/rules-draft.ts');
+      const text = rulesText(rules, /\.json$/i.test(path ?? ''));
+      if (target === undefined) return show(context, options, rules, () => text.trimEnd());
+      writeFileSync(target, text);
+      show(context, options, { file: path }, () => `wrote the rules of ${branch} to ${path}`);
     });
 }
 

@@ -1,8 +1,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { parseRules, unreviewedRules } from '../../api/masks/rules-document.ts';
+import { parseRules, unreviewedRules, writeRule, writeRules } from '../../api/masks/rules-document.ts';
+import type { DocumentRule } from '../../api/masks/rules.ts';
 import type { SuggestedTable } from '../../api/v2/masks/masks.ts';
-import { draftRules } from '../../api/client/rules-draft.ts';
+import { draftRules, rulesText } from '../../api/client/rules-draft.ts';
 import { RulesFile } from '../../api/client/rules-file.ts';
 
 const HEAD = 'databases:\n  shop:\n    tables:\n      users:\n';
@@ -64,6 +65,11 @@ test('an error in a rules file is reported with its line number and a hint', () 
     [`${HEAD.trimEnd()} keep\n`, /:4: invalid rule "keep" for table users/],
     [`${lines('id: keep')}      public.users: empty\n`, /:6: .*the same table/],
     ['databases:\n  shop:\n    users:\n      id: keep\n', /:3: unknown key "users": use tables/],
+    [lines('id: keep', 'a: {json: {b: {constant: 12345678901234567890}}}'), /:6: the number has too many digits/],
+    [lines('a: {json: {b: {unless_seed: null}}}'), /:5: a seed document is kept as a whole/],
+    [lines('id: keep', 'a: &a [*a]'), /:6: "\*a" is inside its anchor/],
+    [lines('id: &a keep', '<<: *a'), /:6: "<<" needs the alias of a mapping/],
+    [lines('id: keep', `a: ${'['.repeat(300)}${']'.repeat(300)}`), /:6: the rule is nested too deeply/],
     ['', /:1: there is no key "databases"/],
   ] as const) {
     assert.throws(() => read(text), pattern, text);
@@ -104,6 +110,45 @@ test("drafting masking rules adds only the missing ones, and leaves the file's o
     kept,
   );
   assert.deepEqual(Object.keys(columnsOf(text)), ['id', odd.name, 'no']);
+});
+
+test('rules that are too large are rejected with the line at which they pass the limit', () => {
+  const column = (name: string): string => `        ${name.padEnd(1019, '_')}: keep\n`;
+  assert.throws(() => read(HEAD + column('a').repeat(20_000)), /:1028: the rules become too large/);
+  assert.throws(() => read(`${HEAD}# ${'x'.repeat(2 ** 23)}`), /:5: the rules become too large/);
+  const aliases = Array.from({ length: 2000 }, (_, at) => `      t${at}: *all\n`).join('');
+  assert.throws(() => read(`${HEAD.trimEnd()} &all\n${column('a')}${aliases}`), /:10\d\d: the rules become too large/);
+});
+
+test('the rules of a masked branch are written as a file that gives the same rules', () => {
+  const text = `reference: "007"\n${lines(
+    ...['null: null', 'no: {constant: 1.50}', 'off: &off {constant: false}', 'gone: {unless_seed: null}'],
+    ...['born: {shift: 3, keep_order: true}', 'pw: {password: "123"}', 'x: {sql: "a\\n|| \'#\'", mask: hash}'],
+    'state: {unless_seed: [{when: "a = 1", then: keep}, {constant: "null"}]}',
+    `doc: {json: {a: *off, b: {constant: "false"}, c: {constant: [0.0, "1", ~]}, '"d[0]"': {constant: 007}}}`,
+  )}      'public."a.b"': empty\n      keys:\n    filters: {users: "true"}\n    comments: keep\n    new_columns: blank
+    reviewed_objects: [VIEW public.v]\n`;
+  const rules = parseRules(read(text).document);
+  assert.deepEqual(
+    (columnsOf(text)['doc'] as DocumentRule).paths.map(({ rule }) => writeRule(rule)),
+    [false, 'false', [0, '1', null], '007'].map((constant) => ({ constant })),
+  );
+  for (const isJson of [false, true]) {
+    const file = read(rulesText(writeRules(rules), isJson));
+    assert.equal(JSON.stringify(parseRules(file.document)), JSON.stringify(rules));
+    const table = { database: 'shop', schema: 'public', name: 'z', columns: [], is_empty: true };
+    const extended = parseRules(read(draftRules([table], isJson, file).text).document);
+    assert.deepEqual(extended.databases[0]!.tables[0], rules.databases[0]!.tables[0]);
+  }
+});
+
+test('a new reference makes the drafted rules of a file keep seeds, but not the rules that a user has chosen', () => {
+  const column = (name: string) => ({ name, type: 'bool', rule: { unless_seed: { constant: 'false' } } });
+  const tables = [{ database: 'shop', schema: 'public', name: 'users', columns: ['a', 'b'].map(column) }];
+  const file = read(lines('a: {constant: false} # REVIEW (bool): a guess', 'b: {constant: true}'));
+  const { text } = draftRules(tables, false, file, 'seeds');
+  assert.match(text, /a: { unless_seed: { constant: false } } # REVIEW.*\n +b: { constant: true }/);
+  assert.equal(draftRules(tables, false, read(`reference: seeds\n${file.text}`), 'seeds').added.length, 0);
 });
 
 test('all rules that cannot be read are reported at once, or skipped for a check', () => {

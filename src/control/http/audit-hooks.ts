@@ -17,7 +17,7 @@ import { ownerOfTimeline } from '../metadata/conditions.ts';
 
 /**
  * A read request is recorded if its route has one of these actions. `platform.manage` covers backups and WAL, and
- * `masks.manage` the rules and the suggestions, which sample the source's rows.
+ * `masks.manage` the rules, which can quote the source's rows.
  */
 const RECORDED_READS = new Set<Action | undefined>([
   'rows.read',

@@ -142,6 +142,7 @@ test('every route is specified by Neon or Strata, and responds as specified', as
   await api.ok(200, 'POST', `${project}/branches/${masked.id}/refresh`);
   await api.ok(200, 'POST', `${project}/branches/${masked.id}/masks/purge`, {});
   await api.ok(200, 'PATCH', `${project}/branches/${masked.id}/masks`, { refresh_interval_seconds: 900 });
+  await api.ok(200, 'GET', `${project}/branches/${masked.id}/masks/rules`);
   for (const each of ['masked_branches', `branches/${masked.id}/masks`]) await api.ok(200, 'GET', `${project}/${each}`);
 
   await api.ok(200, 'POST', `${branch}/shards`, { key: 'tenant_id' });

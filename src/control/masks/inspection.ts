@@ -14,6 +14,7 @@ import type {
   PreviewOptions,
   RulesPreview,
   SuggestedColumn,
+  SuggestedTable,
 } from '../../api/v2/masks/masks.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
@@ -127,13 +128,20 @@ export async function previewOf(
   throw new StrataError('conflict', 'cannot preview rules yet: finish the upgrade of the cluster');
 }
 
-/** Drafts rules, and lists the decisions that remain. `rules` has only the seeds of a reference, if there is one. */
-export async function suggestions(parts: MaskParts, state: SourceState, rules: MaskRules) {
+export type DraftedTables = readonly SuggestedTable[];
+
+/** `rules` has only the seeds of a reference, if there is one. */
+export async function draftTables(parts: MaskParts, state: SourceState, rules: MaskRules): Promise<DraftedTables> {
   const { suggestions: tables } = await inspect(parts, state, { rules, isDraft: true });
   if (tables === undefined) {
     const problem = `cannot draft rules for branch ${state.source.name}, because its host runs an earlier release`;
     throw new StrataError('conflict', `${problem}: finish the upgrade of the cluster, and try again`);
   }
+  return tables;
+}
+
+/** Marks the drafted rules that need acceptance, and lists the decisions that remain. */
+export function withDecisions(tables: DraftedTables) {
   const columns = tables.flatMap(({ database, schema, name: table, columns, is_empty: isEmpty }) =>
     isEmpty === true ? [] : columns.map((column) => ({ ...column, place: { database, schema, table } })),
   );

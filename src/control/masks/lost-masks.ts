@@ -6,6 +6,7 @@ import {
   canReveal,
   type DatabaseRules,
   type DocumentRule,
+  hasSeedChoice,
   isDocumentRule,
   type MaskRule,
   type MaskRules,
@@ -78,13 +79,15 @@ function ofTable(table: string, before: TableRules | undefined, after: TableRule
   return after.columns.flatMap(({ name, rule }) => {
     const old = rules.get(name);
     if (old === undefined || !isWeaker(rule, old)) return [];
-    const change = old.kind === rule.kind ? `another ${rule.kind} rule` : `from ${old.kind} to ${rule.kind}`;
+    const kinds = old.kind === rule.kind ? `another ${rule.kind} rule` : `from ${old.kind} to ${rule.kind}`;
+    const change = showsMoreSeeds(rule, old) ? `${kinds}, which keeps seed values` : kinds;
     return { subject: `${table}.${joinName([name])}`, change };
   });
 }
 
 function isWeaker(rule: MaskRule, old: MaskRule): boolean {
   if (old.kind === 'keep' || isDeepStrictEqual(old, rule)) return false;
+  if (showsMoreSeeds(rule, old)) return true;
   if (rule.kind === 'shift' && old.kind === 'shift') {
     return rule.days < old.days || (rule.keepsOrder === true && old.keepsOrder !== true);
   }
@@ -102,6 +105,10 @@ function isWeaker(rule: MaskRule, old: MaskRule): boolean {
   const keepsMore =
     (rule.others === 'keep' && old.others !== 'keep') || kept.some((path) => !keptBefore.includes(path));
   return keepsMore || pathsOf(old, false).some((path) => !pathsOf(rule, false).includes(path));
+}
+
+function showsMoreSeeds(rule: MaskRule, old: MaskRule): boolean {
+  return hasSeedChoice(rule) && !hasSeedChoice(old);
 }
 
 function pathsOf({ paths }: DocumentRule, isKept: boolean): string[] {

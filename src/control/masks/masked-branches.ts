@@ -10,7 +10,7 @@ import { randomBytes } from 'node:crypto';
 import { describeRisks, isAccepted, RiskError } from '../../api/access/risks.ts';
 import { type Job, JobCancelled } from '../../api/jobs/job.ts';
 import { hasMovingFilter, type MaskOutcome, type MaskProgress } from '../../api/masker/masker.ts';
-import { type MaskRules, masksPhones, type MaskVersion, UNASSIGNED_PHONES } from '../../api/masks/rules.ts';
+import { finalRulesOf, hasSeedChoice, isDocumentRule, type MaskRules, masksPhones, type MaskVersion, UNASSIGNED_PHONES } from '../../api/masks/rules.ts';
 import type { MaskRun } from '../../api/v2/masks/masks.ts';
 import type { EndpointOptions } from '../../api/v2/endpoints.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
@@ -22,7 +22,7 @@ import { type BranchCreateOptions, refuseUnsupported } from '../branches/branche
 import { requireAllowed } from '../core/branch-traits.ts';
 import type { Consent } from '../core/consent.ts';
 import { newBranchId } from '../core/ids.ts';
-import { clusterVersionObstacle } from '../metadata/settings.ts';
+import { clusterVersionObstacle, requireClusterVersion } from '../metadata/settings.ts';
 import { hasTransactionEnded } from '../diff/changed-pages.ts';
 import { lastRetained } from '../diff/merge-base.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';
@@ -83,6 +83,7 @@ export class MaskedBranches {
 
   /** Throws if the first copy of a new branch would fail on a sample. Returns the secret that the branch must get. */
   async tryNew(state: SourceState, rules: MaskRules): Promise<string> {
+    requireKnownRules(this.#parts.context.metadata, rules);
     const [secret, maskVersion] = [newSecret(), usableMaskVersion(this.#parts.context.metadata)];
     await tryCopy(this.#parts, state, { rules, secret, maskVersion, atMs: state.atMs });
     return secret;
@@ -290,6 +291,7 @@ export class MaskedBranches {
       throw new StrataError('conflict', `branch ${branch.name} has no rules yet: refresh it with --rules`);
     }
     const { rules, dequeue } = await adoptProposedRules(parts, branch.id, state, given);
+    requireKnownRules(metadata, rules);
     const { consent = { acceptance: {}, taken: [] }, unreviewed } = options;
     const lineage = parts.branches.points.lineageOf(state.source);
     let review = storedReview(metadata, branch.id);
@@ -396,6 +398,14 @@ function runOf(method: MaskRun['method'], outcome?: MaskOutcome): MaskRun {
     schema_changed: outcome?.hasSchemaChanged ?? false,
     notes: outcome?.notes ?? [],
   };
+}
+
+/** A worker of the previous release would write other values, and a later refresh would not find its rows. */
+function requireKnownRules(metadata: Metadata, { databases }: MaskRules): void {
+  const all = databases.flatMap(({ tables }) => tables.flatMap(({ columns }) => columns.map(({ rule }) => rule)));
+  const paths = all.flatMap(finalRulesOf).flatMap((rule) => (isDocumentRule(rule) ? rule.paths : []));
+  if (!all.some(hasSeedChoice) && !paths.some(({ rule }) => 'isJson' in rule)) return;
+  requireClusterVersion(metadata, 'use "unless_seed" or an unquoted constant in a document');
 }
 
 /** Returns the mask version for a full copy: the newest that every node of the cluster can refresh. */

@@ -6,7 +6,7 @@
 import { hash } from 'node:crypto';
 import type { BranchPoint } from '../../api/control.ts';
 import type { ReviewedTable } from '../../api/masker/masker.ts';
-import { canReveal, type MaskRule, type MaskRules } from '../../api/masks/rules.ts';
+import { canReveal, hasSeedChoice, type MaskRule, type MaskRules } from '../../api/masks/rules.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import type { BranchRow, Metadata, Row } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
@@ -140,7 +140,9 @@ function* revealingRules({ databases }: MaskRules): Generator<[name: string, rul
     const kept = options.flatMap(([option, value]) => (value === 'keep' ? option : []));
     for (const each of [...kept, ...reviewedObjects]) yield [`${each} of ${nameOf(database)}`, KEEP];
     for (const table of tables.filter(({ isEmpty }) => isEmpty !== true)) {
-      for (const { name, rule } of table.columns.filter((each) => each.rule.kind !== 'null')) {
+      for (const { name, rule } of table.columns.filter(
+        (each) => each.rule.kind !== 'null' || hasSeedChoice(each.rule),
+      )) {
         yield [nameOf(database, table.schema, table.name, name), JSON.stringify(rule)];
       }
     }

@@ -3,6 +3,7 @@
  * changed since, so every word that is not known to be something else counts as a column.
  */
 import type { MaskRule } from '../../api/masks/rules.ts';
+import { namesIn } from '../../api/masks/sql-names.ts';
 
 const wordsIn = (text: string): ReadonlySet<string> => new Set(text.split(/\s+/));
 
@@ -11,8 +12,6 @@ const KEYWORDS = wordsIn('and or not in is null true false like ilike case when 
 /** These functions read only their arguments. A user's function can read other tables. */
 const FUNCTIONS = wordsIn(`abs btrim ceil coalesce concat date_trunc floor greatest least left length lower md5 nullif
   regexp_replace repeat replace right round split_part substr substring trim trunc upper`);
-/** Matches a constant, a cast, a name with the character after it, or a token that changes how quotes are read. */
-const TOKEN = /'[^']*'|(\b[eE]'|--|\/\*)|::\s*\w+|\b\d+\b|(?:"((?:[^"]|"")*)"|([\w$\x80-\uffff]+))(?=\s*([(.]?))/g;
 
 export function readsOnly(rule: MaskRule, isShown: (column: string) => boolean): boolean {
   if (rule.kind === 'sql') return namesOnly(rule.expression, isShown);
@@ -22,11 +21,9 @@ export function readsOnly(rule: MaskRule, isShown: (column: string) => boolean):
 }
 
 function namesOnly(sql: string, isShown: (column: string) => boolean): boolean {
-  return [...sql.matchAll(TOKEN)].every(([, unusual, quoted, plain, next]) => {
-    const word = plain?.toLowerCase();
-    const name = word ?? quoted?.replaceAll('""', '"');
-    if (name === undefined) return unusual === undefined;
-    if (word !== undefined && KEYWORDS.has(word)) return true;
+  const isCovered = namesIn(sql)?.every(({ name, isQuoted, next }) => {
+    if (!isQuoted && KEYWORDS.has(name)) return true;
     return next === '(' ? FUNCTIONS.has(name) : next === '' && isShown(name);
   });
+  return isCovered === true;
 }

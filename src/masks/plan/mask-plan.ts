@@ -42,6 +42,9 @@ export interface TableSeeds {
   /** For each column of `seed`, the source's column and, unless it is generated, its plan. */
   readonly columns: readonly { readonly column: Column; readonly plan: ColumnPlan | undefined }[];
   readonly byRow: readonly ColumnPlan[];
+  /** True if the rows are people. `switchesOnly` then has the columns of `byRow` whose other cells may be passwords. */
+  readonly isOfPeople: boolean;
+  readonly switchesOnly: readonly ColumnPlan[];
   readonly byValue: ReadonlyMap<ColumnPlan, SeedValues>;
   /** If two plans have the same signature, they keep the same cells. */
   readonly signature: string;
@@ -157,6 +160,9 @@ export function maskedValue({ rule, shape }: ColumnPlan, value: string, secret: 
 /** Returns why a rule does not fit a column, with a hint. */
 export function ruleMisfit(rule: MaskRule, column: Column, shape: ValueShape): string | undefined {
   if (rule.kind === 'null' && column.isNotNull) return 'it is NOT NULL: use a constant';
+  if (rule.kind === 'null' && rule.keepsSeeds && column.references.length > 0) {
+    return "a seed's foreign key could reference a masked or missing row: remove unless_seed";
+  }
   if (rule.kind === 'constant' && !shape.isArray && Array.from(rule.value).length > (shape.lengthMax ?? Infinity)) {
     return `only ${shape.lengthMax} characters fit: use a shorter constant`;
   }

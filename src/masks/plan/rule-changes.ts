@@ -5,6 +5,7 @@
  */
 import { isDeepStrictEqual } from 'node:util';
 import type { MaskRule } from '../../api/masks/rules.ts';
+import { namesIn } from '../../api/masks/sql-names.ts';
 import { keyOf, nameOf } from './catalog.ts';
 import type { ColumnPlan, DatabasePlan, TablePlan } from './mask-plan.ts';
 import { isSameTable } from './origins.ts';
@@ -14,9 +15,16 @@ export function isRelaxed(old: ColumnPlan, rule: MaskRule, { table }: TablePlan,
   if (rule.kind !== 'keep') return false;
   // An expression can have shown the values of other columns, also through the whole row.
   const kept = new Set(is.columns.filter((each) => each.rule.kind === 'keep').map(({ column }) => column.name));
-  const others = [table.name, ...table.columns.map(({ name }) => name).filter((name) => !kept.has(name))];
-  const sql = expressionsOf(old.rule).join(' ');
-  return !others.some((name) => mentions(sql, name));
+  const columns = new Set(table.columns.map(({ name }) => name));
+  const readsKeptOnly = (sql: string): boolean =>
+    namesIn(sql)?.every(({ name, next }, at, all) => {
+      if (next === '(') return true;
+      if (next !== '.') return columns.has(name) ? kept.has(name) : name !== table.name;
+      // A qualifier is the table, a schema, or a column of a composite type.
+      if (name === table.name) return kept.has(all[at + 1]?.name ?? '') && !/\.\s*\*/.test(sql);
+      return !columns.has(name) || kept.has(name);
+    }) === true;
+  return expressionsOf(old.rule).every(readsKeptOnly);
 }
 
 /** Returns the columns with a default whose rule has changed, so that the default may be masked differently. */

@@ -4,7 +4,7 @@
  * Most columns keep a value *by row*: only in the row that the reference has too (seed-rows.ts). The columns that
  * foreign keys join keep it *by value*, in any row, because a masked row must not depend on another table's row.
  */
-import { alternativesOf, type MaskRule } from '../../api/masks/rules.ts';
+import { alternativesOf, hasSeedChoice, type MaskRule } from '../../api/masks/rules.ts';
 import type { SeedTable } from '../../api/masks/seeds.ts';
 import { keyOf } from './catalog.ts';
 import type { ColumnPlan, DatabasePlan, SeedValues, TablePlan, TableSeeds } from './mask-plan.ts';
@@ -28,9 +28,14 @@ export function withSeeds(database: DatabasePlan): DatabasePlan {
   const seeded = tables.map((plan) => {
     const { table } = plan;
     const seed = sharedColumns(byName.get(keyOf(table)), plan);
-    const byRow = keepableColumns(plan, seed).filter(
-      (each) => !joined.has(each) && alternativesOf(each.rule).some(yields) && valuesOf(seed, each).digests.size > 0,
-    );
+    const ofPeople = keepableOfPeople(plan, seed);
+    const isKeepable = (each: ColumnPlan): boolean => ofPeople?.includes(each) !== false;
+    const byRow = plan.columns
+      .filter((each) => isKeepable(each) || hasSeedChoice(each.rule))
+      .filter(
+        (each) => !joined.has(each) && alternativesOf(each.rule).some(yields) && valuesOf(seed, each).digests.size > 0,
+      );
+    const people = { isOfPeople: ofPeople !== undefined, switchesOnly: byRow.filter((each) => !isKeepable(each)) };
     const byValue = new Map(
       plan.columns.flatMap((each) => (joined.get(each)?.digests.size ? [[each, joined.get(each)!] as const] : [])),
     );
@@ -44,7 +49,7 @@ export function withSeeds(database: DatabasePlan): DatabasePlan {
       byRow.map(({ column }) => [column.number, column.isUnique]),
       [...byValue].map(([{ column }, { digests }]) => [column.number, [...digests].sort()]),
     ]);
-    const own: TableSeeds = { salt: seeds.salt, seed, columns, byRow, byValue, signature };
+    const own: TableSeeds = { salt: seeds.salt, seed, columns, byRow, ...people, byValue, signature };
     const isSeeded = (each: ColumnPlan): boolean => byRow.includes(each) || byValue.has(each);
     return { ...plan, columns: plan.columns.map((each) => (isSeeded(each) ? { ...each, seeds: own } : each)) };
   });
@@ -65,8 +70,9 @@ export function isSeedValue({ column, seeds }: ColumnPlan, value: string): boole
   return values.digests.has(digestWith(seeds.salt)(values, value));
 }
 
-/** Returns true if a seed value takes precedence over the rule. A rule that states its result always applies. */
+/** Returns true if a seed value takes precedence over the rule. A rule that states its result must say so. */
 export function yields(rule: MaskRule): boolean {
+  if ('keepsSeeds' in rule) return true;
   if (rule.kind === 'sql') return rule.mask !== undefined && yields(rule.mask);
   return isComputed(rule) && rule.kind !== 'password';
 }
@@ -92,13 +98,14 @@ export function isNoCredential({ column, rule }: ColumnPlan): boolean {
 
 /**
  * Any cell of a person's row can be a password, whatever its column is called. Such a table therefore keeps only the
- * columns that are known to be something else, and its keys if no other column names the person.
+ * columns that are known to be something else, and its keys if no other column names the person. Returns undefined for
+ * any other table.
  */
-function keepableColumns({ table, columns }: TablePlan, seed: SeedTable): readonly ColumnPlan[] {
+function keepableOfPeople({ table, columns }: TablePlan, seed: SeedTable): readonly ColumnPlan[] | undefined {
   const isNamed = columns.some(({ column, rule }) =>
     [rule.kind, names.kindOfName('', names.wordsOf(column.name)) ?? ''].some((kind) => PERSON_KINDS.includes(kind)),
   );
-  if (!isNamed && !names.PEOPLE.test(names.wordsOf(table.name))) return columns;
+  if (!isNamed && !names.PEOPLE.test(names.wordsOf(table.name))) return undefined;
   const isKey = ({ column }: ColumnPlan): boolean => seed.keys.some((key) => key.join() === column.name);
   return columns.filter((each) => isNoCredential(each) || (!isNamed && isKey(each)));
 }

@@ -4,7 +4,7 @@
  *
  * Invariant: an original reaches the result only if its digest is in the same column of the reference.
  */
-import type { MaskRule } from '../../api/masks/rules.ts';
+import { hasSeedChoice, type MaskRule } from '../../api/masks/rules.ts';
 import { WITHHELD_CELL } from '../../api/masks/seeds.ts';
 import { type ColumnPlan, originalOf, type TableSeeds } from '../plan/mask-plan.ts';
 import { isComputed, valueMask } from '../values/value-mask.ts';
@@ -24,6 +24,8 @@ const ESCAPES: Readonly<Record<string, string>> = { b: '\b', f: '\f', n: '\n', r
 const ESCAPED: Readonly<Record<string, string>> = { '\n': '\\n', '\r': '\\r', '\t': '\\t', '\\': '\\\\' };
 /** Matches a text that could be a password, unlike a sentence or a document. */
 const SINGLE_WORD = /^[^\s[{]\S*$/;
+/** A boolean or a digit is too short for a password. */
+const SWITCH_LENGTH_MAX = 3;
 const HANDLE = /^(login|user_?name|e?_?mail)$/;
 
 export function withSeedValues(columns: readonly ColumnPlan[], secret: string, read: Read): AsyncGenerator<Buffer> {
@@ -70,8 +72,11 @@ function keepByValue({ byValue, salt }: TableSeeds, slot: Slot, secret: string):
 /**
  * A row is a seed row if one of its keys is. A natural key counts before an ID. One key alone can be a coincidence, so
  * a personal column needs more evidence: the ID together with a natural key or login, or else that nothing differs.
+ * A column with `unless_seed` can have so few values that an equal one proves nothing. It needs the same evidence in a
+ * table of people, and elsewhere a natural key or the same references.
  */
-function keepByRow({ seed, columns, byRow, salt }: TableSeeds, slot: Slot, secret: string): Step {
+function keepByRow(seeds: TableSeeds, slot: Slot, secret: string): Step {
+  const { seed, columns, byRow, isOfPeople, switchesOnly, salt } = seeds;
   const digest = digestWith(salt);
   const findCredentials = credentialCells(seed);
   const isOfAccount = accountRows(seed);
@@ -87,6 +92,7 @@ function keepByRow({ seed, columns, byRow, salt }: TableSeeds, slot: Slot, secre
       to: slot(plan),
       isPersonal: isPersonal(plan),
       isUnknown: !isNoCredential(plan),
+      isChosen: hasSeedChoice(plan.rule),
       guard: guard && slot(guard),
     };
   });
@@ -121,6 +127,7 @@ function keepByRow({ seed, columns, byRow, salt }: TableSeeds, slot: Slot, secre
     const { kind } = seed.columns[at]!;
     return kind === 'text' || (kind !== 'time' && plan !== undefined && plan.rule.kind !== 'keep' && !isInKey(at));
   });
+  const references = where(({ column }) => column.references.length > 0 || /_(u?id|by)$/.test(snakeCase(column.name)));
   const hasId = keys.some((key) => !key.isNatural);
 
   /** Returns the positions of the cells that it has kept. */
@@ -136,12 +143,17 @@ function keepByRow({ seed, columns, byRow, salt }: TableSeeds, slot: Slot, secre
       telling.every((at) => row[at] === WITHHELD_CELL || isEqual(at));
     const cells = originals.map((from) => valueOf(fields[from]!));
     const [isCredential, hasAccount] = [findCredentials(cells), isOfAccount(cells)];
-    return kept.flatMap(({ plan, at, to, isPersonal, isUnknown, guard }) => {
+    const isSameRow = isOfPeople ? isCertain : natural !== undefined || references.every(isEqual);
+    return kept.flatMap(({ plan, at, to, isPersonal, isUnknown, isChosen, guard }) => {
       const isKey = keys.some(({ positions }, k) => found[k] !== undefined && positions.includes(at));
       // Keeping a part of a key that is no seed's could make the key equal to another row's masked key.
       const isSeed = isKey || (isEqual(at) && !(isInKey(at) && plan.column.isUnique));
       if (!isSeed || isCredential[at]! || (guard !== undefined && fields[guard] !== 't')) return [];
-      if (hasAccount && isUnknown && !isInKey(at) && SINGLE_WORD.test(cells[at] ?? '')) return [];
+      if (isChosen && !isSameRow) return [];
+      const cell = cells[at] ?? '';
+      const mayBePassword =
+        switchesOnly.includes(plan) || (hasAccount && isUnknown && !isInKey(at) && SINGLE_WORD.test(cell));
+      if (mayBePassword && !(isChosen && (plan.column.isEnum || cell.length <= SWITCH_LENGTH_MAX))) return [];
       if (isPersonal && !isCertain && (hasId || !isKey)) return [];
       fields[to] = fields[originals[at]!]!;
       return at;

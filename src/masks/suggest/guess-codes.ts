@@ -10,7 +10,7 @@ import { isSecretUuid, isUuidKey } from './guess-keys.ts';
 import { defaultOf, isConstrained, mostCommon } from './replacements.ts';
 import { shareOf } from './sampled-values.ts';
 import { codesInSchema, isOneOf, isQuotable, keepingSeen, listsOnly } from './seen-codes.ts';
-import { constant, type Guess, HASH, KEEP, SCRAMBLE, type Subject } from './subject.ts';
+import { constant, type Guess, HASH, KEEP, SCRAMBLE, seedRisk, type Subject } from './subject.ts';
 import { stemOf } from './vocabulary.ts';
 
 const DISTINCT_CODES_MAX = 2000;
@@ -70,7 +70,7 @@ export function guessStandard(subject: Subject): Guess | undefined {
   const name = /^(code|name|id|key)$/.test(words) ? stemOf(role.words) : words;
   for (const [what, named, pattern] of STANDARDS) {
     const isLikely = values.length === 0 ? what !== 'media types' || /mime|content/.test(name) : fits(pattern, 0.5);
-    if (named.test(name) && isLikely) return { rules: keeping(subject, pattern), reason: what };
+    if (named.test(name) && isLikely) return { rules: keeping(subject, pattern), ...reasonFor(subject, pattern, what) };
   }
   if (/time_?zone/.test(words)) return { rules: [{ kind: 'constant', value: 'UTC' }], reason: 'time zones' };
   const stem = /^(.*)_(id|pk)$/.exec(words)?.[1];
@@ -80,7 +80,7 @@ export function guessStandard(subject: Subject): Guess | undefined {
     ? values.length === 0 || fits(key, 0.5)
     : !column.isUnique && vocabulary.namesTable(words) && fits(key, 1);
   if (stem !== undefined && isKey) {
-    return { rules: keeping(subject, key), reason: 'the key of a row in another table' };
+    return { rules: keeping(subject, key), ...reasonFor(subject, key, 'the key of a row in another table') };
   }
   if (/(^|_)(id|uuid|guid|key)$/.test(words) && fits(`^${UUID}$`, 1) && isUuidKey(subject)) {
     return { rules: keeping(subject, `^${UUID}$`), reason: 'UUIDs that identify rows' };
@@ -108,7 +108,7 @@ export function guessCode(subject: Subject): Guess | undefined {
     const conditions = column.isArray
       ? listsOnly(subject, codes, cells.filter(matcher(listOf(pattern.slice(1, -1)))), listOf)
       : isOneOf(subject, codes);
-    return { ...keepingSeen(conditions, HASH), reason, risk };
+    return { ...keepingSeen(conditions, HASH), ...(risk ? { reason, risk } : reasonFor(subject, pattern, reason)) };
   };
   if (values.length === 0) {
     const unseen = 'but the sample has none, so they are masked; list those that the application defines';
@@ -164,6 +164,13 @@ export function guessCode(subject: Subject): Guess | undefined {
     return keepWithStrangers('kept, because the values look like codes; mask it if users can choose them');
   }
   return undefined;
+}
+
+/** Asks for a review if the pattern misses some values of the sample. The application may need those too. */
+function reasonFor(subject: Subject, pattern: string, what: string): Pick<Guess, 'reason' | 'risk'> {
+  if (subject.values.every(matcher(pattern))) return { reason: what };
+  const reason = `${what}, but some values have another form, and are masked; add those that the application defines`;
+  return { reason, risk: seedRisk(subject) };
 }
 
 /** Keeps the codes that have known words. Others become one of those if possible, or all rows get the default. */

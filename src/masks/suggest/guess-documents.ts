@@ -2,6 +2,7 @@
 import { parseDocument } from 'yaml';
 import type { JsonPathRule, MaskRule } from '../../api/masks/rules.ts';
 import * as names from '../core/column-names.ts';
+import { isSelectorName } from './behaviour.ts';
 import { doubtfulParts, type Leaf, leavesOf, OBJECTS_MIN } from './document-parts.ts';
 import { CELL_LENGTH_MAX, spread } from './evidence.ts';
 import { keeping, schemaLists } from './guess-codes.ts';
@@ -77,7 +78,9 @@ export function guessDocument(subject: Subject, format: Format): Guess {
     const reason = 'the paths with "keep" have only codes in the sample; mask them if users can choose their values';
     return { rules: [rule, SCRAMBLE, NULL], reason, risk: 'exposure' };
   }
-  if (leaves.some(({ value }) => isCode(value))) {
+  const isSelector = ({ path, value }: Leaf): boolean =>
+    typeof value === 'string' && /^[A-Za-z]\S*$/.test(value) && isSelectorName(names.wordsOf(path.at(-1) ?? ''));
+  if (leaves.some((leaf) => isCode(leaf.value) || isSelector(leaf))) {
     const reason = 'the documents seem to have codes, which are masked; keep the paths that the application interprets';
     return {
       rules: [SCRAMBLE, NULL],

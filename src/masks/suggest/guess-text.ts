@@ -3,6 +3,7 @@ import type { MaskRule } from '../../api/masks/rules.ts';
 import { isPasswordHash } from '../values/password.ts';
 import * as names from '../core/column-names.ts';
 import { isSensitiveName } from './attributes.ts';
+import { guessReference } from './behaviour.ts';
 import { guessCode, guessStandard, settingRules } from './guess-codes.ts';
 import { formatOf, guessDocument } from './guess-documents.ts';
 import { defaultOf } from './replacements.ts';
@@ -39,6 +40,8 @@ export function guessText(subject: Subject): Guess {
     const reason = 'serialized PHP, which no mask keeps readable, so all rows get an empty array';
     return { rules: [constant('a:0:{}'), HASH], reason, risk: 'application' };
   }
+  const reference = guessReference(subject);
+  if (reference !== undefined) return reference;
   const isPerson = role.isOfPeople || !names.CODE.test(words);
   const kind = kindOfValues(values) ?? (isPerson ? names.kindOfName(role.words, words) : undefined);
   // An application may parse a path where a name suggests a URL.

@@ -27,6 +27,9 @@ export interface Drafted {
   readonly isComplete: boolean;
   readonly mayBeKey: boolean;
   readonly isPhone: boolean;
+  /** The results of the functions with these names. */
+  readonly selectsBehaviour: boolean;
+  readonly counterDigits: number | undefined;
   /** The length of the longest sampled value. */
   readonly length: number;
   readonly isReferenced: boolean;
@@ -84,12 +87,19 @@ export function keepFittingKeys(all: readonly Drafted[], vocabulary: Vocabulary,
   }
 }
 
-export function alignJoined(all: readonly Drafted[]): void {
+/** Returns the groups that now have one rule. Each other column that is no foreign key is a group by itself. */
+export function alignJoined(all: readonly Drafted[]): Drafted[][] {
+  const free = all.filter(({ column }) => column.references.length === 0);
+  const groups = groupsOf(free);
+  for (const group of groups) align(group);
+  const joined = new Set(groups.flat());
+  return [...groups, ...free.filter((each) => !joined.has(each)).map((each) => [each])];
+}
+
+export function followForeignKeys(all: readonly Drafted[]): void {
   const byPlace = new Map(all.map((each) => [`${each.table.oid} ${each.column.name}`, each]));
   const targetsOf = ({ column }: Drafted): Drafted[] =>
     column.references.flatMap((to) => byPlace.get(`${to.table} ${to.column}`) ?? []);
-  const free = all.filter(({ column }) => column.references.length === 0);
-  for (const group of groupsOf(free)) align(group);
   const originOf = (drafted: Drafted, path: readonly Drafted[]): Drafted =>
     targetsOf(drafted)
       .filter((target) => !path.includes(target))
@@ -192,7 +202,7 @@ function namesFor({ table, column }: Drafted): string[] {
   ];
 }
 
-function hasKeep(rule: MaskRule): boolean {
+export function hasKeep(rule: MaskRule): boolean {
   return alternativesOf(rule).some(({ kind }) => kind === 'keep');
 }
 

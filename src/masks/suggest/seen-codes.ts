@@ -23,12 +23,12 @@ export function isQuotable({ vocabulary }: Subject, value: string): boolean {
   return QUOTABLE.test(value) && vocabulary.knowsAll(value);
 }
 
-/** Returns the conditions under which a cell is one of `codes`. */
-export function isOneOf(subject: Subject, codes: readonly string[]): string[] {
+/** Returns the conditions under which a cell, or the part of it that `text` selects, is one of `codes`. */
+export function isOneOf(subject: Subject, codes: readonly string[], text = textOf(subject)): string[] {
   const all = [...new Set(codes)].sort();
   const plain = all.filter((code) => SHORT_NUMBER.test(code) || isQuotable(subject, code));
   const others = all.filter((code) => !plain.includes(code));
-  return [...among(textOf(subject), plain), ...byDigest(subject, others)];
+  return [...among(text, plain), ...byDigest(text, others)];
 }
 
 /**
@@ -45,7 +45,7 @@ export function listsOnly(
   const pattern = patternOf(`(${plain.join('|').replaceAll('.', '[.]')})`);
   const matches = new RegExp(pattern);
   const others = [...new Set(cells)].filter((cell) => !matches.test(cell)).sort();
-  return [`${textOf(subject)} ~ '${pattern}'`, ...byDigest(subject, others)];
+  return [`${textOf(subject)} ~ '${pattern}'`, ...byDigest(textOf(subject), others)];
 }
 
 /** If no condition fits the column, as when a foreign key references it, it is kept with a request for review. */
@@ -55,9 +55,9 @@ export function keepingSeen(conditions: readonly string[], otherwise: MaskRule):
   return { rules: [{ kind: 'cases', cases, otherwise }, KEEP], isListed: true };
 }
 
-function byDigest(subject: Subject, cells: readonly string[]): string[] {
+function byDigest(text: string, cells: readonly string[]): string[] {
   return among(
-    `md5(${textOf(subject)})`,
+    `md5(${text})`,
     cells.map((cell) => hash('md5', cell)),
   );
 }
@@ -66,6 +66,6 @@ function among(expression: string, values: readonly string[]): string[] {
   return values.length === 0 ? [] : [`${expression} IN (${values.map(literal).join(', ')})`];
 }
 
-function textOf({ column }: Subject): string {
+export function textOf({ column }: Subject): string {
   return column.quotedName + (column.isArray || !['text', 'varchar'].includes(column.baseType) ? '::text' : '');
 }

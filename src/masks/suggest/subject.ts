@@ -16,8 +16,8 @@ export interface Subject extends ColumnEvidence {
   readonly vocabulary: Vocabulary;
   /** The names of the integers that seem to be a key of several tables. */
   readonly sharedKeys: ReadonlySet<string>;
-  /** True if the masked branch will keep the values that a reference has. */
-  readonly hasReference: boolean;
+  /** True if the reference seems to have all rows and values of the column, so that the masked branch keeps them. */
+  readonly isSeeded: boolean;
 }
 
 /**
@@ -55,6 +55,6 @@ export function constant(value: string): MaskRule {
 }
 
 /** The risk of masking values that the application's seeds may have written. A reference keeps those. */
-export function seedRisk({ hasReference, values }: Subject): Risk | undefined {
-  return hasReference || values.length === 0 ? undefined : 'application';
+export function seedRisk({ isSeeded, values }: Subject): Risk | undefined {
+  return isSeeded || values.length === 0 ? undefined : 'application';
 }

@@ -9,9 +9,12 @@ const servers = new Servers();
 before(() => servers.start());
 after(() => servers.stop());
 
-async function drafted(script: string, hasReference = false) {
+/** With `hasReference`, the rows of `script` are the seeds, and those of `later` are not. */
+async function drafted(script: string, hasReference = false, later = 'SELECT') {
   const copy = await servers.create(script);
-  const suggested = await copy.suggest(hasReference ? await copy.withReference(rulesOf({}), copy) : undefined);
+  const seeded = hasReference ? await copy.withReference(rulesOf({}), copy) : undefined;
+  await copy.inSource(later);
+  const suggested = await copy.suggest(seeded);
   assert.doesNotMatch(JSON.stringify(suggested), /zqxj/i);
   const tables = suggested.map(({ schema, name, columns, is_empty: isEmpty }) => [
     joinName([schema, name]),
@@ -23,7 +26,7 @@ async function drafted(script: string, hasReference = false) {
   );
   return {
     copy,
-    fill: () => copy.fill(rules),
+    fill: () => copy.fill({ databases: [{ ...seeded?.databases[0], ...rules.databases[0]! }] }),
     decisions: byImportance(columns).map(({ name, risk }) => `${name} ${risk}`),
     /** Returns the columns of a table in which the copy has the values of the source. */
     unchanged: async (table: string): Promise<string[]> => {
@@ -357,6 +360,58 @@ test('the draft leaves serialized values, login names and hash algorithms readab
   const text = `SELECT login ~ '^[A-Z][a-z]{2} [A-Z][a-z]{3}$', hash_algo, options, files, json_typeof(tags::json),
     (SELECT count(*)::int FROM pagecache) FROM users WHERE tags <> 'null'`;
   assert.deepEqual(await copy.inCopy(text), [[true, 'pbkdf2$50000$50', 'a:0:{}', 'null', 'array', 0]]);
+});
+
+test('with a reference, every drafted rule leaves seeds alone, and other rows still need a review', async () => {
+  const { copy, fill, unchanged, decisions } = await drafted(
+    `CREATE TABLE users (id int PRIMARY KEY, email text); CREATE TYPE art AS ENUM ('eins', 'zwei');
+    CREATE TABLE lang (id int PRIMARY KEY, created_by int REFERENCES users, code text UNIQUE, translatable bool,
+      stufe int, sorte art NOT NULL, pause interval, extra jsonb);
+    INSERT INTO users VALUES (1); INSERT INTO lang VALUES (1, 1, 'en', true, 3, 'zwei', '1 day', '{"aktiv": true}');
+    CREATE TABLE jobs (id int PRIMARY KEY, handler text, run_at date); INSERT INTO jobs VALUES (1, 'Daily Report');
+    CREATE TABLE gateways (id int PRIMARY KEY, driver text); INSERT INTO gateways VALUES (1, 'bogus')`,
+    true,
+    `INSERT INTO gateways VALUES (2, 'adyen')`,
+  );
+  await fill();
+  assert.deepEqual(await unchanged('lang'), 'id created_by code translatable stufe sorte pause extra'.split(' '));
+  assert.deepEqual(await copy.inCopy('SELECT handler FROM jobs'), [['Daily Report']]);
+  assert(decisions.includes('gateways.driver application'));
+});
+
+test('a text that selects behaviour is kept or marked for review', async () => {
+  const { copy, fill, unchanged, decisions } = await drafted(`${USERS};
+    CREATE TABLE sale_order (id int PRIMARY KEY);
+    CREATE TABLE links (id int, user_id int REFERENCES users, provider text, type text, handler text, psp text,
+      origin text, record text, ziel text, status text, config jsonb, token_source text, note text, city text);
+    INSERT INTO links SELECT n, n, 'keycloak' || n, 'Typ ' || n, 'a.b:' || n, (ARRAY['stripe', 'paypal', 'x'])[n],
+      'sale.order,' || n, 'gid://zqxj/User/' || n, 'Beleg#' || n, (ARRAY['open', 'closed', '3-D Secure'])[n],
+      '{"provider": "okta"}', 'vault', 'Zqxj called', 'Zqxj' FROM generate_series(1, 3) AS n`);
+  await fill();
+  const marked = 'config handler origin provider psp record status token_source type ziel'.split(' ');
+  assert.deepEqual(decisions.map((each) => each.split(/[. ]/)[1]!).sort(), marked);
+  assert(decisions.includes('links.origin exposure') && decisions.includes('links.record exposure'));
+  assert.deepEqual(await unchanged('links'), ['id', 'user_id', 'origin', 'record']);
+  await copy.inSource(`INSERT INTO links (id, origin, record) VALUES (4, 'sale.order,77', 'maria.lopez,1')`);
+  await copy.refresh();
+  assert.deepEqual(await copy.inCopy(`SELECT origin, record ~ 'maria' FROM links WHERE id = 4`), [
+    ['sale.order,77', false],
+  ]);
+});
+
+test('codes that the application numbers are masked into a format that its next numbers do not have', async () => {
+  const { copy, fill, unchanged, decisions } = await drafted(`${USERS}; CREATE SEQUENCE next_code START 61;
+    CREATE TABLE parties (id int, user_id int, code text UNIQUE, beleg int UNIQUE, ref char(3) UNIQUE, serie text UNIQUE);
+    CREATE TABLE notes (id int, party text REFERENCES parties (code), bezug text);
+    INSERT INTO parties SELECT id, id, id, id, lpad(id::text, 3, '0'), 'S' || 100 + id FROM users;
+    INSERT INTO notes SELECT id, code, serie FROM parties`);
+  await fill();
+  assert.deepEqual(await unchanged('parties'), ['id', 'user_id', 'ref']);
+  assert(decisions.includes('parties.ref exposure'));
+  const text = `INSERT INTO parties SELECT n, n, n, n, lpad(n::text, 3, '0'), 'S' || 100 + n
+      FROM (SELECT nextval('next_code') AS n FROM generate_series(1, 800)) AS numbers;
+    SELECT count(*)::int FROM notes JOIN parties ON (party, bezug) = (code, serie)`;
+  assert.deepEqual(await copy.inCopy(text), [[60]]);
 });
 
 test('the draft masks the values of hstore, and keeps its known keys', async () => {

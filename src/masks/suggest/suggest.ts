@@ -3,20 +3,34 @@
  * sampled value, except for those that `Guess` allows.
  */
 import type { Client } from 'pg';
-import type { MaskRules } from '../../api/masks/rules.ts';
+import { type MaskRules, unlessSeed } from '../../api/masks/rules.ts';
+import type { Seeds } from '../../api/masks/seeds.ts';
 import { writeRule } from '../../api/masks/rules-document.ts';
 import type { SuggestedTable } from '../../api/v2/masks/masks.ts';
 import type { UserPrivileges } from '../../merge/core/user-privileges.ts';
 import { Sessions, USERS_PATH } from '../core/sessions.ts';
 import type { Cluster } from '../mask-cluster.ts';
-import { readTables } from '../plan/catalog.ts';
+import { keyOf, readTables } from '../plan/catalog.ts';
 import { rulesFor } from '../plan/check-rules.ts';
 import { wordsOf } from '../core/column-names.ts';
-import { readEvidence, readFacts, type TableEvidence } from './evidence.ts';
+import { digestWith } from '../core/seed-digests.ts';
+import { valuesOf } from '../plan/seed-plan.ts';
+import { selectsBehaviour } from './behaviour.ts';
+import { avoidCounter, counterDigits } from './counters.ts';
+import { type ColumnEvidence, readEvidence, readFacts, type TableEvidence } from './evidence.ts';
 import { firstFitting, makesCallableNumbers } from './fit-rules.ts';
 import { guess } from './guess.ts';
 import { recordsSteps } from './guess-migrations.ts';
-import { alignJoined, type Drafted, joinedTables, keepFittingKeys, SKETCH_SIZE, sketchOf } from './joins.ts';
+import {
+  alignJoined,
+  type Drafted,
+  followForeignKeys,
+  hasKeep,
+  joinedTables,
+  keepFittingKeys,
+  SKETCH_SIZE,
+  sketchOf,
+} from './joins.ts';
 import { fitPartitions } from './partition-keys.ts';
 import { NULL, NUMBER_TYPE, SHIFT, type Subject, TIME_TYPE } from './subject.ts';
 import {
@@ -45,15 +59,15 @@ export async function suggestRules(
   const suggested: SuggestedTable[][] = [];
   for (const database of oids.keys()) {
     const source = await sessions.source(open, database);
-    const hasReference = rulesFor(rules, database).seeds !== undefined;
-    suggested.push(await suggestDatabase(source, database, hasReference, deadline));
+    suggested.push(await suggestDatabase(source, database, rulesFor(rules, database).seeds, deadline));
     await sessions.close(source);
   }
   return suggested.flat();
 }
 
-async function suggestDatabase(source: Client, database: string, hasReference: boolean, deadline: number) {
+async function suggestDatabase(source: Client, database: string, seeds: Seeds | undefined, deadline: number) {
   const tables = await readTables(source);
+  const seedTables = new Map(seeds?.tables.map((seed) => [keyOf(seed), seed]));
   const facts = await readFacts(source);
   const byOid = new Map(tables.map((table) => [table.oid, table]));
   const vocabulary = new Vocabulary(tables);
@@ -74,11 +88,18 @@ async function suggestDatabase(source: Client, database: string, hasReference: b
     if (hasContacts(evidence.columns)) people.add(table.oid);
     const isMigrations = roles.get(table.oid)!.isMigrations && recordsSteps(evidence.columns, vocabulary);
     const role = { ...roles.get(table.oid)!, isMigrations, isOfPeople: people.has(table.oid) };
+    const seed = seedTables.get(keyOf(table));
+    const isSeeded = (each: ColumnEvidence): boolean => {
+      if (seed === undefined || evidence.rowCount > seed.rows.length) return false;
+      const [digest, own] = [digestWith(seeds!.salt), valuesOf(seed, each)];
+      return each.cells.every((cell) => own.digests.has(digest(own, cell)));
+    };
     const draft = async (isLinked: boolean): Promise<Drafted[]> => {
-      const shared = { role, isLinked, rowCount: evidence.rowCount, vocabulary, sharedKeys, hasReference };
+      const shared = { role, isLinked, rowCount: evidence.rowCount, vocabulary, sharedKeys };
       const drafted: Drafted[] = [];
       for (const each of evidence.columns) {
-        drafted.push(await draftColumn(source, evidence, { ...each, ...shared, words: wordsOf(each.column.name) }));
+        const subject = { ...each, ...shared, words: wordsOf(each.column.name), isSeeded: isSeeded(each) };
+        drafted.push(await draftColumn(source, evidence, subject));
       }
       alignCompared(evidence, drafted);
       return drafted;
@@ -94,18 +115,28 @@ async function suggestDatabase(source: Client, database: string, hasReference: b
   const joins = joinedTables(variants.flatMap(({ otherwise }) => otherwise));
   const linked = linkedTables(tables, vocabulary, { people, personal, joins });
   const drafts = variants.map(({ ifLinked, otherwise }, at) => (linked.has(tables[at]!.oid) ? ifLinked : otherwise));
-  keepFittingKeys(drafts.flat(), vocabulary, people);
-  alignJoined(drafts.flat());
-  for (const drafted of drafts.flat()) fitPartitions(drafted, facts.get(drafted.table.oid) ?? []);
+  const all = drafts.flat();
+  keepFittingKeys(all, vocabulary, people);
+  for (const group of alignJoined(all)) avoidCounter(group, all);
+  followForeignKeys(all);
+  for (const drafted of all) fitPartitions(drafted, facts.get(drafted.table.oid) ?? []);
   // A join can have replaced the rule `phone`. A foreign key follows the decision about its target.
-  for (const each of drafts.flat()) {
+  for (const each of all) {
     if (!each.isPhone || !makesCallableNumbers(each.rule) || each.column.references.length > 0) continue;
     [each.reason, each.risk] = [
       'the rule phone does not fit, so the numbers can belong to strangers; use null or SQL',
       'exposure',
     ];
   }
-  const transient = transientTables(tables);
+  for (const each of all.filter(({ column }) => column.references.length === 0)) {
+    const seed = seedTables.get(keyOf(each.table));
+    if (seed !== undefined && valuesOf(seed, each).digests.size > 0) each.rule = unlessSeed(each.rule);
+    if (!each.selectsBehaviour || each.risk !== undefined || hasKeep(each.rule)) continue;
+    each.reason = 'masked, but the application may select its behaviour by it; keep it if it says nothing personal';
+    each.risk = 'application';
+  }
+  const seeded = new Set(tables.filter((table) => seedTables.has(keyOf(table))).map(({ oid }) => oid));
+  const transient = transientTables(tables, seeded);
   return tables.map(({ oid, schema, name }, at): SuggestedTable => {
     const note = transient.get(oid);
     const columns = drafts[at]!.map(({ column, rule, reason, risk }) => ({
@@ -140,6 +171,8 @@ async function draftColumn(source: Client, { table, isComplete }: TableEvidence,
     ...{ table, column, rule, reason, risk, isIndexed, isReferenced, sketch, twin },
     mayBeKey: guessed.mayBeKey === true,
     isPhone: guessed.isPhone === true,
+    selectsBehaviour: selectsBehaviour(subject),
+    counterDigits: counterDigits(subject),
     length: values.reduce((longest, { length }) => Math.max(longest, length), 0),
     isChecked: checks.length > 0,
     isComplete: isComplete && sketch.length < SKETCH_SIZE,

@@ -34,6 +34,7 @@ const TELLING_NAMES = [
   names.SECRET,
 ];
 const SHARING_TABLES_MIN = 3;
+const JOBS = 'a job queue';
 
 /** For each kind of table whose rows are short-lived: its name, and two groups of columns that it must have. */
 const TRANSIENT: readonly (readonly [string, RegExp, RegExp, RegExp])[] = [
@@ -46,7 +47,7 @@ const TRANSIENT: readonly (readonly [string, RegExp, RegExp, RegExp])[] = [
   ['sessions', /^sessions?$/, /^id$/, /^data$/],
   ['a cache', names.having('[a-z]*cache'), names.ending('key key_?name'), names.ending('value data')],
   [
-    'a job queue',
+    JOBS,
     names.ending('job queue task'),
     names.ending('handler payload arg argument kwarg param'),
     names.having('queue attempt retry retrie locked run_at'),
@@ -163,13 +164,17 @@ export function linkedTables(
   return linked;
 }
 
-/** Returns the tables that need no rows, by OID, each with the reason. No other table references one of them. */
-export function transientTables(tables: readonly Table[]): Map<number, string> {
+/**
+ * Returns the tables that need no rows, by OID, each with the reason. No other table references one of them. The jobs
+ * that seeds create can be the application's schedule, unlike the sessions and cache entries of an installation.
+ */
+export function transientTables(tables: readonly Table[], seeded: ReadonlySet<number>): Map<number, string> {
   const found = new Map<number, string>();
   for (const { oid, name, columns } of tables) {
     const has = (pattern: RegExp): boolean => columns.some((column) => pattern.test(names.wordsOf(column.name)));
     const kind = TRANSIENT.find(([, table, ...groups]) => table.test(names.wordsOf(name)) && groups.every(has));
-    if (kind !== undefined) found.set(oid, `${kind[0]}: the application needs none of these rows`);
+    if (kind === undefined || (kind[0] === JOBS && seeded.has(oid))) continue;
+    found.set(oid, `${kind[0]}: the application needs none of these rows`);
   }
   for (let size = -1; size !== found.size;) {
     ({ size } = found);

@@ -1,5 +1,6 @@
 /** What developers and sandbox keys can do with a masked branch whose source is restricted. */
 import assert from 'node:assert/strict';
+import { readFileSync, rmSync } from 'node:fs';
 import { after, before, describe, test } from 'node:test';
 import type { Branch } from '../../../src/api/v2/branches.ts';
 import { atPoint, passwordOf } from '../branches/restricted-project.ts';
@@ -50,6 +51,7 @@ void describe('a masked branch of a restricted source', () => {
       const denied = [
         ...['connection-string main', 'connection-string safe', 'branches create copy --parent main'],
         ...[`branches diff ${own} main`, `branches restore ${own} main`, 'branches reset safe --parent'],
+        'masks rules safe',
         ...[`branches merge main --into ${own}`, 'masks suggest main', 'branches refresh safe --rules RULES'],
       ];
       const seen = [];
@@ -101,18 +103,25 @@ void describe('a masked branch of a restricted source', () => {
     await shop.cli('branches reset ci --parent', keys.ci);
     const changes = `UPDATE users SET plan = 'free'; DELETE FROM orders; ${newUser(22)}`;
     await shop.sql('ci', `ALTER TABLE orders ADD gift boolean; ${changes}`, keys.ci);
-    await shop.sql(
-      'ada',
-      `CREATE TABLE coupons (id int PRIMARY KEY); INSERT INTO coupons VALUES (1); ${changes}`,
-      keys.ada,
-    );
-    for (const [name, key] of Object.entries(keys))
-      await shop.cli(`merge-requests create ${name} --title ${name}`, key);
+    const coupons = 'coupons (id int PRIMARY KEY, owner text REFERENCES users (email), sale int REFERENCES orders)';
+    await shop.sql('ada', `CREATE TABLE ${coupons}; INSERT INTO coupons VALUES (1); ${changes}`, keys.ada);
+    for (const [name, key] of Object.entries(keys)) {
+      rmSync(shop.rulesPath);
+      const draft = await shop.cli(`masks suggest ${name} --file RULES`, key);
+      assert.match(draft, name === 'ci' ? /added 1 rule .*\n.*orders.gift/s : /added 2 rules .*coupons.sale: keep/s);
+      await shop.cli(`merge-requests create ${name} --title ${name} --masking-rules RULES`, key);
+    }
     assert.match(await mergeInto(1), /its rows are not merged/);
     await mergeInto(2);
     assert.equal(await shop.platform.psql(ALL_USERS), users);
     const state = `SELECT count(*), count(gift), (SELECT count(*) FROM coupons), to_regclass('by_total') FROM orders`;
     assert.equal(await shop.platform.psql(state), '21|0|0|');
+    await shop.cli('branches refresh safe');
+    assert.match(await shop.failure('masks rules safe --file RULES'), /exists/);
+    rmSync(shop.rulesPath);
+    await shop.cli('masks rules safe --file RULES');
+    assert.match(readFileSync(shop.rulesPath, 'utf8'), /profile: null\n.*gift: .*public.coupons:/s);
+    assert.match(await shop.cli('branches refresh safe --rules RULES'), /no changes/);
 
     assert.match(await shop.failure('branches cherry-pick ci --into main --table users'), /rows are masked/);
     assert.match(await shop.failure('branches merge ci --into main --fast-forward'), /rows are masked/);

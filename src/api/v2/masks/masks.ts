@@ -248,6 +248,12 @@ export const maskRoutes = {
     summary: 'List the columns of a masked branch, each with its rule and some of its masked values.',
     response: record({ tables: list(maskedTable) }),
   },
+  'GET /projects/:project/branches/:branch/masks/rules': {
+    action: 'masks.manage',
+    operation: null,
+    summary: 'Return the rules that are in force in a masked branch, with those that merge requests have added.',
+    response: record({ rules }),
+  },
   'PATCH /projects/:project/branches/:branch/masks': {
     action: 'masks.manage',
     operation: null,
@@ -271,9 +277,9 @@ export const maskRoutes = {
     response: preview,
   },
   'GET /projects/:project/branches/:branch/masks/suggestions': {
-    action: 'masks.manage',
+    action: 'rows.read',
     operation: 'mask',
-    summary: 'Suggest a masking rule for each column of a source branch. The response contains no values.',
+    summary: 'Suggest a masking rule for each column of a branch. A caller who cannot mask it gets only new columns.',
     query: object({ reference: described(text, 'The reference whose seed values the rules will keep') }),
     response: record({
       tables: list(suggestedTable),

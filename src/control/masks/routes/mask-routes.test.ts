@@ -530,6 +530,21 @@ test('the approval of a merge request must accept what its rules expose, and the
   await refresh({ rules: rulesWith('keep') });
 });
 
+test('only a maintainer of the source gets the rules back, and keeping more seeds needs acceptance', async () => {
+  await using api = new Api();
+  const { safe, refresh, maintainer, developer, projectKey } = await maskedTeam(api, { rules: rulesWith(null) });
+  const rules = { databases: { stratadb: { tables: { 'public.users': { email: { unless_seed: 'null' } } } } } };
+  await api.refused(409, ['which keeps seed values'], 'POST', `${safe}/refresh`, { rules });
+  await refresh({ ...UNMASKING, rules });
+  assert.deepEqual(await api.ok(200, 'GET', `${safe}/masks/rules`, undefined, maintainer.headers), { rules });
+  for (const { headers } of [developer, projectKey])
+    await api.ok(403, 'GET', `${safe}/masks/rules`, undefined, headers);
+  new Settings(api.world.metadata).set('cluster-version', '18');
+  for (const each of [rules, rulesWith({ json: { a: { constant: false } } })]) {
+    await api.refused(409, ['unquoted constant'], 'POST', `${safe}/refresh`, { rules: each });
+  }
+});
+
 test('restricting a branch lists its masked copies, and sampling its rows for masking rules is audited', async () => {
   await using api = new Api();
   const { at, main, maintainer, developer } = await maskedTeam(api);

@@ -3,7 +3,7 @@
  * the source. Other callers can only refresh with the stored rules.
  */
 import { AsyncLocalStorage } from 'node:async_hooks';
-import { parseRules, unreviewedRules } from '../../../api/masks/rules-document.ts';
+import { parseRules, unreviewedRules, writeRules } from '../../../api/masks/rules-document.ts';
 import { StrataError, toStrataError } from '../../../base/errors.ts';
 import { reportProgress } from '../../../base/request-progress.ts';
 import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
@@ -12,8 +12,9 @@ import { currentConsent } from '../../core/consent.ts';
 import { restrictMaskSource } from '../../branches/restricting.ts';
 import { withPgSettings } from '../../endpoints/pg-settings.ts';
 import { doubtfulRules, markAccepted, requireSafe } from '../exposures.ts';
-import { maskedTables, previewOf, problemsOf, suggestions, tryRules } from '../inspection.ts';
+import { draftTables, maskedTables, NO_RULES, previewOf, problemsOf, tryRules, withDecisions } from '../inspection.ts';
 import { headOfSource, maskedBranches, sourceOf, type SourceState, storedRules } from '../mask-records.ts';
+import { onlyNewColumns } from '../new-columns.ts';
 import { purgeDerived } from '../purge.ts';
 import { requireReference, rulesForDraft, rulesForTrial, rulesWithReference, withReference } from '../reference.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
@@ -62,8 +63,12 @@ export function registerMasks(api: ApiScope): void {
 
   serve('GET /projects/:project/branches/:branch/masks/suggestions', async (request) => {
     const state = await headOf(request.branch);
+    // Other callers can only propose rules. They may not know the reference, which has no seeds for their columns.
+    if (!request.access.may('masks.manage', request.branch)) {
+      return withDecisions(await onlyNewColumns(control, state, await draftTables(control, state, NO_RULES)));
+    }
     const rules = await rulesForDraft(control, request.access, state, request.query.reference);
-    return suggestions(control, state, rules);
+    return withDecisions(await draftTables(control, state, rules));
   });
 }
 
@@ -147,6 +152,17 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
   serve('GET /projects/:project/branches/:branch/masks', async ({ params }) => ({
     tables: await maskedTables(control, masks.get(params.project, params.branch)),
   }));
+
+  serve('GET /projects/:project/branches/:branch/masks/rules', ({ params, access }) => {
+    const { branch, mask } = masks.get(params.project, params.branch);
+    // Constants and SQL can quote the source's values, also after it is gone.
+    if (metadata.byId('branches', mask.source_branch_id) === undefined) {
+      access.requireOnProject('masks.manage', params.project);
+    } else access.requireOnBranch('masks.manage', params.project, mask.source_branch_id);
+    const rules = storedRules(metadata, branch.id);
+    if (rules !== undefined) return { rules: writeRules(rules) };
+    throw new StrataError('conflict', `branch ${branch.name} has no rules yet: wait until its first copy has begun`);
+  });
 
   serve('PATCH /projects/:project/branches/:branch/masks', (request) => {
     const { branch } = masks.refreshable(request.params.project, request.params.branch);

@@ -23,6 +23,15 @@ test('the rule yaml is written as it was parsed', () => {
   assert.deepEqual(writeRule(ruleOf(written)), written);
 });
 
+test('a constant in a document has the type with which it was written', () => {
+  const constants = { a: false, b: 1.5, c: 'false', d: '0', e: [], f: { on: [true, '1'] } };
+  const paths = Object.fromEntries(Object.entries(constants).map(([key, constant]) => [key, { constant }]));
+  const original = JSON.stringify({ a: true, b: 5, c: true, d: 'x', e: [1], f: {} });
+  assert.deepEqual(JSON.parse(maskOf({ json: paths }, JSONB)(original)), constants);
+  assert.deepEqual(parse(maskOf({ yaml: paths })('---\na: yes\nb: 5\nc: x\nd: x\ne: [1]\nf: {}\n')), constants);
+  assert.equal(maskOf({ json: paths }, { baseType: 'hstore' })('"a"=>"true", "b"=>NULL'), '"a"=>"false", "b"=>NULL');
+});
+
 // If this test fails, refreshes of stored branches would no longer find their rows. Do not change the values.
 test('scramble keeps the shape of each kind of text', () => {
   const pinned = {

@@ -102,7 +102,8 @@ function topOf(rule: Rule, column: ValueShape, secret: string, keepsLength: bool
     if (each.kind === 'scramble') return scramble;
     if (each.kind === 'null') return { kind: 'replace', apply: () => NULL };
     if (each.kind === 'constant') {
-      return { kind: 'replace', apply: ({ type }) => (type === 'null' ? NULL : { type: 'string', text: each.value }) };
+      const constant = { type: each.isJson ? 'json' : 'string', text: each.value } as const;
+      return { kind: 'replace', apply: ({ type }) => (type === 'null' ? NULL : constant) };
     }
     const mask = scalarMask(each, shape, secret);
     if (!readsStrings) return maskAction('mask', mask, ofNumber);

@@ -46,5 +46,6 @@ function scalarOf(node: unknown): Scalar {
 }
 
 function nodeOf(scalar: Scalar | undefined): unknown {
+  if (scalar?.type === 'json') return JSON.parse(scalar.text);
   return scalar === undefined || scalar.type === 'string' ? scalar?.text : EXACT.rawJSON(scalar.text);
 }

@@ -4,7 +4,8 @@ import type { ValueMask } from '../scalar-mask.ts';
 import { isPersonalKey } from '../scramble.ts';
 
 export interface Scalar {
-  readonly type: 'string' | 'number' | 'boolean' | 'null';
+  /** Only a constant has the type `json`. Its text is any JSON value. */
+  readonly type: 'string' | 'number' | 'boolean' | 'null' | 'json';
   readonly text: string;
 }
 

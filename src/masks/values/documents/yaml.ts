@@ -160,7 +160,7 @@ class Copier {
   }
 }
 
-function maskScalar(node: yaml.Scalar, position: Position): yaml.Scalar | undefined {
+function maskScalar(node: yaml.Scalar, position: Position): Value | undefined {
   const text = String(node.value);
   const { tag = '' } = node;
   const isPlain = (node.type ?? 'PLAIN') === 'PLAIN';
@@ -205,6 +205,7 @@ function like({ tag, type }: yaml.Scalar, text: string): yaml.Scalar {
   return Object.assign(new yaml.Scalar(text), { tag, type });
 }
 
-function scalarNode({ type, text }: Scalar): yaml.Scalar {
+function scalarNode({ type, text }: Scalar): Value {
+  if (type === 'json') return yaml.parseDocument(text, OPTIONS).contents as Value;
   return Object.assign(new yaml.Scalar(text), { type: type === 'string' ? 'QUOTE_DOUBLE' : 'PLAIN' });
 }

@@ -1,0 +1,57 @@
+/**
+ * Recognizes the texts by which an application selects its behaviour: types, providers and references to rows. A mask
+ * on one of them breaks pages without any error in the copy, so a draft never chooses it silently.
+ */
+import * as names from '../core/column-names.ts';
+import { UUID } from '../values/scalar-mask.ts';
+import { isSensitiveName } from './attributes.ts';
+import { kindOfValues, shareOf } from './sampled-values.ts';
+import { isOneOf, keepingSeen, textOf } from './seen-codes.ts';
+import { type Guess, HASH, type Subject, TEXT_TYPE } from './subject.ts';
+
+const PROGRAM_PARTS = names.ending(`adapter app application callback carrier command component connector controller
+  discriminator dtype feature field flavou?r func function gateway handler hook integration job plugin processor realm
+  renderer resource route service table task trigger variant view widget worker workflow`);
+/** Matches `sale.order,12`, `User:12` and `gid://shop/User/12`, in JavaScript and in Postgres. */
+const REFERENCE = `^([A-Za-z].*[A-Za-z])[,:#/](?:-?[0-9]{1,9}|${UUID.source.slice(1, -1)})$`;
+const REFERENCE_LENGTH_MAX = 200;
+const PERSONAL_KINDS = /^(email|name|first_name|last_name|username|phone|address|city|ip|url)$/;
+
+/** Keeps the references whose model the sample has, and is named like a table. */
+export function guessReference(subject: Subject): Guess | undefined {
+  const { column, values, vocabulary } = subject;
+  if (column.isArray || isSensitiveName(subject)) return undefined;
+  const models = values
+    .flatMap((value) => modelOf(value) ?? [])
+    .filter((model) => vocabulary.namesTable(`${names.wordsOf(model)}_id`));
+  if (models.length === 0 || models.length < values.length / 2) return undefined;
+  return {
+    ...keepingSeen(isOneOf(subject, models, `substring(${textOf(subject)}, '${REFERENCE}')`), HASH),
+    reason: 'kept, because the values refer to rows of other tables; mask it if the numbers are not their keys',
+    risk: 'exposure',
+  };
+}
+
+/** Returns true if the column's name or values suggest that the application interprets them. */
+export function selectsBehaviour(subject: Subject): boolean {
+  const { column, words, values, role, vocabulary, isSeeded } = subject;
+  if (!TEXT_TYPE.test(column.baseType) || values.length === 0 || isSeeded || isSensitiveName(subject)) return false;
+  if (kindOfValues(values) !== undefined) return false;
+  if (isSelectorName(/^(name|code|key|id|slug|identifier)$/.test(words) ? role.words : words)) return true;
+  const isEntered = [names.ACTOR, names.FREE_TEXT].some((pattern) => pattern.test(words));
+  if (isEntered || PERSONAL_KINDS.test(names.kindOfName(role.words, words) ?? '')) return false;
+  const isCode = (value: string): boolean => /^[A-Za-z][\w.:/\\-]*$/.test(value) && vocabulary.knowsAll(value);
+  const isClass = (value: string): boolean => /^\w+((::|\\)\w+)+$|^[a-z]\w*(\.\w+)*\.[A-Z][a-z]\w*$/.test(value);
+  return shareOf(values, (value) => isCode(value) || isClass(value) || modelOf(value) !== undefined) >= 0.5;
+}
+
+/** Returns true for the name of a column or key such as `provider`, `handler_class` or `gateway_code`. */
+export function isSelectorName(words: string): boolean {
+  const stem = words.replace(/_(name|code|key|slug|identifier)$/, '');
+  return [names.CODE, names.CLASS, PROGRAM_PARTS].some((pattern) => pattern.test(stem));
+}
+
+function modelOf(value: string): string | undefined {
+  if (value.length > REFERENCE_LENGTH_MAX || /\s|@|^https?:/.test(value)) return undefined;
+  return new RegExp(REFERENCE).exec(value)?.[1];
+}
