@@ -10,7 +10,15 @@ import { randomBytes } from 'node:crypto';
 import { describeRisks, isAccepted, RiskError } from '../../api/access/risks.ts';
 import { type Job, JobCancelled } from '../../api/jobs/job.ts';
 import { hasMovingFilter, type MaskOutcome, type MaskProgress } from '../../api/masker/masker.ts';
-import { finalRulesOf, hasSeedChoice, isDocumentRule, type MaskRules, masksPhones, type MaskVersion, UNASSIGNED_PHONES } from '../../api/masks/rules.ts';
+import {
+  finalRulesOf,
+  hasSeedChoice,
+  isDocumentRule,
+  type MaskRules,
+  masksPhones,
+  type MaskVersion,
+  UNASSIGNED_PHONES,
+} from '../../api/masks/rules.ts';
 import type { MaskRun } from '../../api/v2/masks/masks.ts';
 import type { EndpointOptions } from '../../api/v2/endpoints.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';

@@ -107,8 +107,9 @@ void describe('a masked branch of a restricted source', () => {
     await shop.sql('ada', `CREATE TABLE ${coupons}; INSERT INTO coupons VALUES (1); ${changes}`, keys.ada);
     for (const [name, key] of Object.entries(keys)) {
       rmSync(shop.rulesPath);
-      const draft = await shop.cli(`masks suggest ${name} --file RULES`, key);
-      assert.match(draft, name === 'ci' ? /added 1 rule .*\n.*orders.gift/s : /added 2 rules .*coupons.sale: keep/s);
+      await shop.cli(`masks suggest ${name} --file RULES`, key);
+      const drafted = readFileSync(shop.rulesPath, 'utf8').match(/(?<=^ {8})\w+/gm);
+      assert.deepEqual(drafted, name === 'ci' ? ['gift'] : ['id', 'sale']);
       await shop.cli(`merge-requests create ${name} --title ${name} --masking-rules RULES`, key);
     }
     assert.match(await mergeInto(1), /its rows are not merged/);
