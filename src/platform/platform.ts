@@ -199,7 +199,7 @@ async function bringUp(
     safekeepers: walRepair.safekeeperAdmin,
     ...{ backups, scheduledBackups },
     recoveryKeys,
-    bucketAdvice: () => versioningAdvice([opened.objectStoreUrl, schedule?.location]),
+    bucketAdvice: () => versioningAdvice([opened.store.place.url, schedule?.location]),
     databaseImports,
     readMetrics: () => readPlatformMetrics({ version, services: children.started, computes: agent.computes.all }),
     problems: () => (children.started.some(({ isSilent }) => isSilent) ? ['process-down'] : []),
