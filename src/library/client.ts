@@ -8,7 +8,7 @@ import type { Database, Session } from './broker/session.ts';
 import type { Diff, Lease, Strata, TemplateOptions } from './contract.ts';
 import { diffText } from './diff-text.ts';
 import { runSetup } from './environment/setup-environment.ts';
-import { checkOptions, FUNCTION, POOL_SIZE, TEXT, TEXTS } from './options.ts';
+import { BOOLEAN, checkOptions, FUNCTION, POOL_SIZE, TEXT, TEXTS } from './options.ts';
 import { templateHash } from './template-hash.ts';
 
 const BUILD_ATTEMPTS = 3;
@@ -23,7 +23,8 @@ export function strataOf(session: Session, defaultPoolSize: number): Strata {
   const close = (): Promise<void> => (closing ??= session.close());
   return {
     async template(options = {}) {
-      checkOptions('template', options, { files: TEXTS, key: TEXT, setup: FUNCTION, poolSize: POOL_SIZE });
+      const rules = { files: TEXTS, key: TEXT, setup: FUNCTION, superuser: BOOLEAN, poolSize: POOL_SIZE };
+      checkOptions('template', options, rules);
       const { poolSize = defaultPoolSize } = options;
       const templateId = await provideTemplate(open(), options);
       await open().fillPool(templateId, poolSize);
@@ -62,7 +63,7 @@ export function leaseOf(session: Session, { id, url }: Database, isClosed = () =
 async function provideTemplate(session: Session, options: TemplateOptions): Promise<string> {
   for (let attempt = 0; attempt < BUILD_ATTEMPTS; attempt++) {
     const hash = await templateHash(options);
-    const claim = await session.claimTemplate(hash);
+    const claim = await session.claimTemplate(hash, { superuser: options.superuser });
     if (claim.kind === 'built') return claim.id;
     const isUnchanged = async (): Promise<boolean> => (await templateHash(options)) === hash;
     let isValid = false;

@@ -50,6 +50,11 @@ export interface TemplateOptions {
    */
   readonly setup?: ((url: string) => unknown) | undefined;
   /**
+   * If false, `setup` and the tests have the privileges of a project owner, as in production. Default: true with
+   * `startStrata`. `connectStrata` supports only false.
+   */
+  readonly superuser?: boolean | undefined;
+  /**
    * How many spare test databases to start before tests ask for them. Default: 4 with `startStrata`, and 0 with
    * `connectStrata`.
    */

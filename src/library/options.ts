@@ -13,6 +13,7 @@ const isText = (value: unknown): boolean => typeof value === 'string' && value !
 
 export const TEXT: Rule = ['a non-empty string', isText];
 export const TEXTS: Rule = ['an array of non-empty strings', (value) => Array.isArray(value) && value.every(isText)];
+export const BOOLEAN: Rule = ['true or false', (value) => typeof value === 'boolean'];
 export const FUNCTION: Rule = ['a function', (value) => typeof value === 'function'];
 export const PG_VERSION: Rule = [
   `one of the numbers ${PG_VERSIONS.join(', ')}`,

@@ -14,7 +14,7 @@ import { createInterface } from 'node:readline';
 import { type ErrorCode, StrataError, toStrataError } from '../base/errors.ts';
 import type { Session } from './broker/session.ts';
 
-export const PROTOCOL_VERSION = 1;
+export const PROTOCOL_VERSION = 2;
 /**
  * The first command-line argument with which `strata` runs a private test platform. The next argument is a JoinRequest
  * as JSON.

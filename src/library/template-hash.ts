@@ -11,7 +11,7 @@ import type { TemplateOptions } from './contract.ts';
 /** Raising this rebuilds all templates. Those before revision 2 have the passwords of the default branch. */
 const REVISION = 2;
 
-export async function templateHash({ files = [], key, setup }: TemplateOptions): Promise<string> {
+export async function templateHash({ files = [], key, setup, superuser }: TemplateOptions): Promise<string> {
   if (key === undefined && setup?.toString().endsWith('{ [native code] }')) {
     throw new StrataError(
       'bad-request',
@@ -19,6 +19,7 @@ export async function templateHash({ files = [], key, setup }: TemplateOptions):
     );
   }
   const hash = createHash('sha256').update(JSON.stringify([REVISION, key, setup?.toString()]));
+  if (superuser === false) hash.update('as an owner\0');
   for (const path of await findFiles(files)) {
     const contents = createHash('sha256');
     for await (const chunk of createReadStream(path)) contents.update(chunk as Buffer);

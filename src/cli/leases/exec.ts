@@ -21,6 +21,7 @@ interface ExecOptions extends ProjectOptions, Pick<StartOptions, 'pgVersion' | '
   readonly private?: true;
   readonly setup?: string;
   readonly files?: readonly string[];
+  readonly superuser: boolean;
   readonly keepFailed?: true;
 }
 
@@ -55,6 +56,7 @@ export function execCommand(context: CliContext, passedOn: readonly string[], ex
     .addOption(privately.conflicts(['parent', 'project']))
     .option('--setup <command>', 'with --private: shell command that builds the template, once', notEmpty)
     .option('--files <patterns...>', 'with --private: run the setup command again when these files change')
+    .option('--no-superuser', "with --private: run the setup command and the program with an owner's privileges")
     .option('--pg-version <major>', 'with --private: Postgres major version', oneOf(PG_VERSIONS))
     .option('--pg-bin-dir <directory>', 'with --private: use the Postgres binaries in this directory', notEmpty)
     .allowExcessArguments()
@@ -111,6 +113,6 @@ async function runPrivately(context: CliContext, options: ExecOptions, run: Run)
     if (code !== 0) throw new CliError(`the setup command failed with exit status ${code}`);
   };
   await using strata = strataOf((await joinPrivatePlatform(options)).session, 0);
-  const template = await strata.template({ files, key: command, setup });
+  const template = await strata.template({ files, key: command, setup, superuser: options.superuser });
   return await run(await template.lease());
 }

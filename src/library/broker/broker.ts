@@ -55,11 +55,15 @@ export class Broker {
       return database;
     };
     const session: Session = {
-      claimTemplate: async (hash) => {
+      claimTemplate: async (hash, { superuser }) => {
+        if (superuser === true && this.#host.prepare === undefined) {
+          const next = 'omit the option "superuser", or use startStrata';
+          throw new StrataError('bad-request', `a shared platform gives no role superuser privileges: ${next}`);
+        }
         const claim = await claimTemplate(branches, hash, closed.signal);
         if (claim.kind === 'built') return claim;
         await own(claim);
-        await this.#host.prepare?.(claim).catch(async (error: Error) => {
+        await this.#host.prepare?.(claim, superuser ?? true).catch(async (error: Error) => {
           await session.failTemplate(claim.id, error.message);
           throw error;
         });

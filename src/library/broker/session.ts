@@ -21,7 +21,7 @@ export type Claim = { readonly kind: 'built'; readonly id: string } | ({ readonl
  */
 export interface Session {
   /** Waits while another client builds the template, and rejects if that client's setup fails. */
-  claimTemplate(hash: string): Promise<Claim>;
+  claimTemplate(hash: string, options: { readonly superuser?: boolean | undefined }): Promise<Claim>;
   /** Completes a template build, and returns the template's ID. */
   finishTemplate(id: string): Promise<string>;
   failTemplate(id: string, message: string): Promise<void>;
@@ -53,8 +53,11 @@ export interface BrokerHost {
   clientHost?(url: string): string | undefined;
   /** Returns `url` with the parameters that verify the platform's certificate. */
   verified?(url: string): Promise<string>;
-  /** Runs before the user's `setup` function fills a template database. */
-  prepare?(database: Database): Promise<void>;
+  /**
+   * Runs before the user's `setup` function fills a template database. Without this hook, the role of the database
+   * cannot become a superuser.
+   */
+  prepare?(database: Database, superuser: boolean): Promise<void>;
   /**
    * Runs after the user's `setup` function has filled a template database, and rejects if the setup may be incomplete.
    */

@@ -41,8 +41,9 @@ export function privateHost(platform: Platform, dataDir: string, pgBinDir: strin
   return {
     wake: ({ endpointId }) => platform.wake(endpointId),
     warm,
-    async prepare(database) {
+    async prepare(database, superuser) {
       await warm(database);
+      if (!superuser) return;
       const admin = await connect(database);
       const statements = [
         `ALTER ROLE ${escapeIdentifier(new URL(database.url).username)} SUPERUSER`,

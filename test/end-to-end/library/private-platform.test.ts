@@ -182,6 +182,17 @@ test('a leased test database allows superuser commands, and its diff shows the c
   await assert.rejects(db.keep(), /has been released/);
 });
 
+test("a template without a superuser has an owner's privileges, in its setup and in its leases", async () => {
+  const migrate = (url: string) => column(url, 'CREATE ROLE admin SUPERUSER');
+  await strata.template({ setup: migrate, poolSize: 0 });
+  await assert.rejects(strata.template({ setup: migrate, superuser: false }), { code: '42501' });
+  await using db = await (await strata.template({ setup, superuser: false, poolSize: 0 })).lease();
+  const change = "CREATE EXTENSION pgcrypto; UPDATE notes SET body = current_setting('is_superuser')";
+  await column(db.url, change);
+  assert.deepEqual((await db.diff()).tables[0]!.rows[0]!.after, { id: '1', body: 'off' });
+  await assert.rejects(strata.template({ superuser: 'no' } as never), /must be true or false/);
+});
+
 test('a new test database keeps its commits through a checkpoint, and through a crash of its Postgres', async () => {
   const seeded = await strata.template({ setup, poolSize: 0 });
   await using checkpointed = await seeded.lease();
@@ -264,13 +275,14 @@ test('new test databases wait for pending deletions, so computes do not pile up'
 });
 
 test('strata exec --private runs the setup command once', async () => {
-  const exec = (command: string) =>
+  const exec = (command: string, ...flags: string[]) =>
     runCommand(
-      ['exec', '--private', '--data-dir', dataDir, '--setup', command, '--', 'printenv', 'PGDATABASE'],
+      ['exec', '--private', '--data-dir', dataDir, '--setup', command, ...flags, '--', 'printenv', 'PGDATABASE'],
       process.env,
     );
   assert.deepEqual(await exec('echo migrating'), { stdout: 'stratadb\n', stderr: 'migrating\n' });
   assert.deepEqual(await exec('echo migrating'), { stdout: 'stratadb\n', stderr: '' });
+  assert.equal((await exec('echo migrating', '--no-superuser')).stderr, 'migrating\n');
   await assert.rejects(exec('kill -INT $PPID; sleep 1'), { stdout: '', stderr: /interrupted by SIGINT/ });
   await assert.rejects(exec('exit 3'), { code: 1, stdout: '', stderr: /setup command failed with exit status 3/ });
 });

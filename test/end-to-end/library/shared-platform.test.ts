@@ -86,6 +86,7 @@ test("a test database on a shared platform has its project's rows, fsync on, no 
   t.mock.timers.reset();
   const state = "SELECT concat_ws(' ', id, current_setting('fsync'), current_setting('is_superuser')) FROM notes";
   assert.deepEqual(await column(db.url, state), ['1 on off']);
+  await assert.rejects(strata.template({ superuser: true }), /gives no role superuser privileges/);
   await waitUntil(async () => (await branches('test-lease-', 'first')).length === 3, 'the pool is full');
   await strata.close();
   assert.deepEqual(await branches('test-lease-', 'first'), []);
