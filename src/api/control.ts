@@ -655,7 +655,7 @@ export interface PlatformFile {
   /** The path of the shim library, which every Postgres that the platform starts must load. */
   readonly shim: string;
   /** The operator's choices, which also apply to the Postgres of an export. */
-  readonly confinement?: ConfinementOptions & { readonly ownBinDir?: string | undefined };
+  readonly confinement?: ConfinementOptions;
   readonly sharedMemoryDir: string;
   /** The platform's start time, in milliseconds since 1970. */
   readonly startedAtMs: number;

@@ -104,8 +104,7 @@ function templateService({ directory: { runDir }, user }: Node, { progress, sign
         const found = await provideBuildOrFallback(pgVersion, pgBuild, progress, signal);
         const installation = reachableInstallation(found, user, runDir);
         const { optionalLauncher } = await import('../../compute/confinement/confinement.ts');
-        const ownBinDir = found.build === found.binDir ? installation.binDir : undefined;
-        const launcher = await optionalLauncher(installation.binDir, { user, runDir, ownBinDir }, progress);
+        const launcher = await optionalLauncher(installation, { user, runDir }, progress);
         await importTemplate({ importTimeline }, { installation, user, runDir, adminPassword, launcher });
       });
       previous = created.catch(() => {});

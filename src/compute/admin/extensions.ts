@@ -146,7 +146,7 @@ export function findExtensionFile(installation: PostgresInstallation, file: stri
   ].find(existsSync);
 }
 
-/** Caches the answer, because it can take a run of pg_config, and a start must not wait for that. */
+/** Caches the answer, because finding it can read the server program, and a start must not wait for that. */
 function filesOf(installation: PostgresInstallation): BuildFiles {
   if (!knownFiles.has(installation.binDir)) knownFiles.set(installation.binDir, buildFiles(installation));
   return knownFiles.get(installation.binDir)!;

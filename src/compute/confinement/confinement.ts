@@ -15,7 +15,8 @@ import { NativeBuild } from '../../base/native-library.ts';
 import { createPublicDirectory, isInPod, packagesDirectory } from '../packages/directories.ts';
 import { LAUNCHER_SOURCES } from './build.ts';
 import { type Launcher, type ProcessOwner, runProgram } from './launch.ts';
-import { buildPaths, isOutsideUser, ownBuildPaths, systemPaths, withoutHidden } from './readable-paths.ts';
+import { inspectOwnBuild, isOwnBuild, type OwnBuild, ownBuildPaths } from './own-build.ts';
+import { buildPaths, isOutsideUser, systemPaths, withoutHidden } from './readable-paths.ts';
 
 export interface HostOptions extends ConfinementOptions {
   /** Directories for the launcher, in order of preference. */
@@ -25,7 +26,7 @@ export interface HostOptions extends ConfinementOptions {
   readonly hidden: readonly string[];
   /** The platform's data directory. Computes watch the free space of its file system. */
   readonly dataDirectory?: string;
-  /** The bin directory of the operator's own Postgres build, if there is one. */
+  /** The bin directory of an own Postgres build that is inspected at once, so that its first start need not wait. */
   readonly ownBinDir?: string | undefined;
   /** Whether the programs in a bin directory may use files outside their build's directories. */
   readonly isOwnBuild?: (binDir: string) => boolean;
@@ -40,7 +41,7 @@ const SIGNALS_ABI = 6;
 
 export class Confinement {
   readonly status: ConfinementStatus;
-  readonly choices: Pick<HostOptions, 'level' | 'paths' | 'ownBinDir'>;
+  readonly choices: ConfinementOptions;
   readonly #build: NativeBuild;
   readonly #features: Features;
   readonly #common: readonly string[];
@@ -48,15 +49,16 @@ export class Confinement {
   readonly #isOwnBuild: (binDir: string) => boolean;
   readonly #user: ProcessOwner | undefined;
   readonly #readable = new Map<string, Promise<readonly string[]>>();
+  readonly #inspected = new Map<string, Promise<OwnBuild>>();
   #diskProbeFd: number | undefined;
 
   private constructor(build: NativeBuild, probe: Probe, common: readonly string[], options: HostOptions) {
     this.status = probe.status;
-    this.choices = { level: options.level, paths: options.paths, ownBinDir: options.ownBinDir };
+    this.choices = { level: options.level, paths: options.paths };
     this.#build = build;
     this.#features = probe.features;
     this.#common = common;
-    this.#isOwnBuild = (binDir) => binDir !== options.ownBinDir && options.isOwnBuild?.(binDir) === true;
+    this.#isOwnBuild = (binDir) => binDir === options.ownBinDir || options.isOwnBuild?.(binDir) === true;
     this.#hidden = [...options.hidden];
     this.#user = options.user;
     if (options.dataDirectory === undefined) return;
@@ -75,9 +77,8 @@ export class Confinement {
       return new Confinement(build, { features: { hasNamespaces: false, landlockAbi: 0 }, status }, [], options);
     }
     const system = [...systemPaths(user), ...paths];
-    const [probe, ofOwnBuild] = await Promise.all([
+    const [probe] = await Promise.all([
       probeHost(await build.file(), landlockAbi, system, user),
-      ownBinDir === undefined ? [] : ownBuildPaths(ownBinDir, user),
       // A running Postgres sees a new package only if this directory existed at its start. It may be read-only.
       createPublicDirectory(packagesDirectory()).catch(() => {}),
     ]);
@@ -89,7 +90,9 @@ export class Confinement {
           'change the host, or require a lower level with --confinement',
       );
     }
-    return new Confinement(build, probe, [...system, ...ofOwnBuild, packagesDirectory()], options);
+    const confinement = new Confinement(build, probe, [...system, packagesDirectory()], options);
+    if (ownBinDir !== undefined) await confinement.launcherFor(ownBinDir);
+    return confinement;
   }
 
   /** Hides a further path from each Postgres that starts afterwards. */
@@ -113,8 +116,11 @@ export class Confinement {
     const own = [...new Set(binDirs)].filter(
       (path) => this.#isOwnBuild(path) || (root && path.startsWith(resolve(root))),
     );
-    const ofOwn = await Promise.all(own.map((path) => ownBuildPaths(path, this.#user)));
-    return withoutHidden([...this.#common, ...binDirs.flatMap(buildPaths), ...ofOwn.flat()], this.#hidden);
+    for (const path of own)
+      if (!this.#inspected.has(path)) this.#inspected.set(path, inspectOwnBuild(path, this.#user));
+    const builds = await Promise.all(own.map((path) => this.#inspected.get(path)!));
+    const ofOwn = builds.flatMap((build) => ownBuildPaths(build, this.#hidden));
+    return withoutHidden([...this.#common, ...binDirs.flatMap(buildPaths), ...ofOwn], this.#hidden);
   }
 
   close(): void {
@@ -128,13 +134,14 @@ export class Confinement {
  * C compiler, calls `warn` and returns undefined. Throws instead if a level is required.
  */
 export async function optionalLauncher(
-  binDir: string,
-  { runDir, ...options }: { runDir: string } & Pick<HostOptions, 'user' | 'level' | 'paths' | 'ownBinDir'>,
+  { binDir, build }: { readonly binDir: string; readonly build: string },
+  { runDir, ...options }: { runDir: string } & Pick<HostOptions, 'user' | 'level' | 'paths'>,
   warn: (text: string) => void,
 ): Promise<Launcher | undefined> {
   const chosen = withConfinementVariables(options);
   // Use a separate directory, because a running platform may keep the launcher of another release in its own.
-  const host = { ...options, ...chosen, libraryDirs: [join(runDir, 'tools')], hidden: [runDir] };
+  const ownBinDir = isOwnBuild(build) ? binDir : undefined;
+  const host = { ...options, ...chosen, ownBinDir, libraryDirs: [join(runDir, 'tools')], hidden: [runDir] };
   try {
     await createPublicDirectory(join(runDir, 'tools'));
     return await (await Confinement.open(host)).launcherFor(binDir);

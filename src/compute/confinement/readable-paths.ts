@@ -1,8 +1,7 @@
 /** The files outside its own directories that a confined Postgres may read: the system's software, and its build. */
-import { execFile } from 'node:child_process';
-import { existsSync, readdirSync, readFileSync, realpathSync, statSync } from 'node:fs';
+import { existsSync, readdirSync, readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { promisify } from 'node:util';
+import { contains, realPathOf } from './build-directories.ts';
 import type { ProcessOwner } from './launch.ts';
 
 const SOFTWARE = ['/usr', '/bin', '/lib', '/lib64', '/nix/store', '/gnu/store', '/var/cache/postgresql/dicts'];
@@ -27,7 +26,6 @@ const KERNEL = [
 ];
 /** The directories of a build, beside its bin directory. */
 const BUILD_PARTS = ['lib', 'lib64', 'libexec', 'share', 'ssl/cacert.pem', 'ssl/cert.pem', 'ssl/openssl.cnf'];
-const LDD_TIMEOUT_MS = 60_000;
 
 /** Returns true if the user that runs Postgres comes from LDAP, systemd or another source. */
 export function isOutsideUser(user: ProcessOwner | undefined): boolean {
@@ -49,30 +47,6 @@ export function buildPaths(binDir: string): string[] {
   const binDirs = new Set([binDir, realPathOf(binDir), dirname(realPathOf(join(binDir, 'postgres')))]);
   const parts = [...binDirs].flatMap((path) => [path, ...BUILD_PARTS.map((name) => join(dirname(path), name))]);
   return [...new Set(parts)].filter(existsSync);
-}
-
-/**
- * Returns what an operator's own build uses outside its directories: the directories that pg_config names, the targets
- * of its symbolic links, and the libraries that its modules load.
- */
-export async function ownBuildPaths(binDir: string, user: ProcessOwner | undefined): Promise<string[]> {
-  const output = (program: string, args: readonly string[]): Promise<string> =>
-    promisify(execFile)(program, args, { timeout: LDD_TIMEOUT_MS, maxBuffer: Infinity, uid: user?.uid, gid: user?.gid })
-      .catch((error: unknown) => error as { stdout?: string })
-      .then(({ stdout = '' }) => stdout);
-  const named = await output(join(binDir, 'pg_config'), ['--pkglibdir', '--sharedir']);
-  const directories = named.split('\n').filter((line) => line.startsWith('/'));
-  const root = dirname(binDir);
-  const usual = root === '/usr' ? [] : ['lib', 'lib/postgresql', 'share', 'share/postgresql'];
-  const searched = [...directories, ...usual.map((name) => join(root, name))];
-  const files = searched
-    .flatMap((path) => ['', 'extension', 'tsearch_data', 'timezonesets'].map((name) => join(path, name)))
-    .flatMap(entriesOf);
-  const modules = [join(binDir, 'postgres'), ...new Set(files.filter((path) => path.endsWith('.so')))];
-  const libraries = Array.from((await output('ldd', modules)).matchAll(/=> (\/.+) \(0x/g), ([, path]) => path!);
-  const targets = [...files, ...new Set(libraries)].map(realPathOf).filter(existsSync);
-  const directoryOf = (path: string): string => (statSync(path).isDirectory() ? path : dirname(path));
-  return [...new Set([...directories, ...libraries.map(dirname), ...targets.map(directoryOf)])];
 }
 
 /**
@@ -98,22 +72,10 @@ export function withoutHidden(paths: readonly string[], hidden: readonly string[
   return carved.filter((path) => !isCovered(path)).sort((a, b) => isDirect(b) - isDirect(a));
 }
 
-function contains(directory: string, path: string): boolean {
-  return path === directory || path.startsWith(directory.endsWith('/') ? directory : `${directory}/`);
-}
-
 function entriesOf(directory: string): string[] {
   try {
     return readdirSync(directory).map((name) => join(directory, name));
   } catch {
     return [];
-  }
-}
-
-function realPathOf(path: string): string {
-  try {
-    return realpathSync.native(path);
-  } catch {
-    return path;
   }
 }

@@ -1,8 +1,8 @@
 /** The directories of a Postgres build, for code that adds files to it or compiles against it. */
-import { execFileSync } from 'node:child_process';
 import { existsSync } from 'node:fs';
 import { dirname, join } from 'node:path';
-import { installationEnvironment, type PostgresInstallation } from './installation.ts';
+import { buildDirectories } from '../confinement/build-directories.ts';
+import type { PostgresInstallation } from './installation.ts';
 
 export interface BuildFiles {
   /** Undefined if the build has no pg_config, as npm's. */
@@ -13,18 +13,17 @@ export interface BuildFiles {
   readonly shareDir: string;
 }
 
-/** Tries the usual locations first, because some builds lack pg_config. */
+/** Tries the usual locations first, because the search for others reads the server program. */
 export function buildFiles(installation: PostgresInstallation): BuildFiles {
   const root = dirname(installation.binDir);
   const pgConfig = join(installation.binDir, 'pg_config');
-  const find = (parent: string, member: string, option: string): string =>
+  const find = (parent: string, member: string, name: 'libDir' | 'shareDir'): string =>
     [join(root, parent, 'postgresql'), join(root, parent)].find((path) => existsSync(join(path, member))) ??
-    (existsSync(pgConfig)
-      ? execFileSync(pgConfig, [option], { env: installationEnvironment(installation), encoding: 'utf8' }).trim()
-      : join(root, parent));
+    buildDirectories(installation.binDir)[name] ??
+    join(root, parent);
   return {
     pgConfig: existsSync(pgConfig) ? pgConfig : undefined,
-    libDir: find('lib', 'plpgsql.so', '--pkglibdir'),
-    shareDir: find('share', 'extension', '--sharedir'),
+    libDir: find('lib', 'plpgsql.so', 'libDir'),
+    shareDir: find('share', 'extension', 'shareDir'),
   };
 }

@@ -17,6 +17,7 @@ import {
   constants,
   cpSync,
   existsSync,
+  lstatSync,
   mkdirSync,
   readdirSync,
   readFileSync,
@@ -25,11 +26,12 @@ import {
   rmSync,
   statSync,
 } from 'node:fs';
-import { dirname, join, resolve } from 'node:path';
+import { dirname, join, relative, resolve } from 'node:path';
 import type { TlsClients } from '../../api/wake.ts';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { StrataError } from '../../base/errors.ts';
 import { PG_VERSIONS, type PgVersion } from '../../postgres/version.ts';
+import { buildDirectories, commonParent, contains, realPathOf } from '../confinement/build-directories.ts';
 import { buildId, compiledPath } from '../packages/directories.ts';
 import { packagesEnvironment, runtimeDirectories } from '../packages/server-environment.ts';
 import { fetchPackage, findPackage, NPM_RELEASES, packageVersion } from './installation-packages.ts';
@@ -259,13 +261,22 @@ export function reachableInstallation(
   user: UnixUser | undefined,
   stagingDir: string,
 ): PostgresInstallation {
-  if (user === undefined || isReachableBy(user, join(installation.binDir, 'postgres'))) return installation;
+  const program = join(installation.binDir, 'postgres');
+  if (user === undefined || [program, realPathOf(program)].every((path) => isReachableBy(user, path)))
+    return installation;
+  // Postgres finds these directories relative to its program, so the copy keeps their positions.
+  const { binDir, libDir, shareDir } = buildDirectories(installation.binDir);
+  const root = dirname(binDir);
+  const parts = [root, ...[libDir ?? root, shareDir ?? root].filter((path) => !contains(root, path))].filter(
+    (path) => path === root || commonParent(root, path) !== '/',
+  );
+  const placeOf = (path: string): string => relative(commonParent(root, ...parts), path);
   const origin = createHash('sha256').update(installation.binDir).digest('hex').slice(0, 8);
   // The copy of the Postgres binaries is not fsynced, so it may be incomplete after a reboot. Put the boot ID in its
   // name, so that each boot makes a new copy.
   const boot = readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').slice(0, 8);
   const staged = join(stagingDir, `postgres-${installation.fullVersion}-${boot}-${origin}`);
-  if (!existsSync(staged)) {
+  if (!existsSync(join(staged, placeOf(binDir)))) {
     const partial = `${staged}.partial`;
     rmSync(partial, { recursive: true, force: true });
     mkdirSync(stagingDir, { recursive: true });
@@ -273,10 +284,26 @@ export function reachableInstallation(
     for (const name of readdirSync(stagingDir).filter((each) => each.endsWith(`-${origin}`))) {
       rmSync(join(stagingDir, name), { recursive: true, force: true });
     }
-    cpSync(dirname(installation.binDir), partial, { recursive: true, verbatimSymlinks: true });
+    for (const part of parts) copyFor(user, realPathOf(part), join(partial, placeOf(part)));
     renameSync(partial, staged);
   }
-  return { ...installation, binDir: join(staged, 'bin') };
+  return { ...installation, binDir: join(staged, placeOf(binDir)) };
+}
+
+/** Copies a directory of a build. A link that would not lead the user to its target is replaced by that target. */
+function copyFor(user: UnixUser, source: string, copy: string): void {
+  const targets = new Map<string, string>();
+  const noteLink = (from: string, to: string): boolean => {
+    if (lstatSync(from).isSymbolicLink()) targets.set(to, realPathOf(from));
+    return true;
+  };
+  cpSync(source, copy, { recursive: true, verbatimSymlinks: true, filter: noteLink });
+  for (const [link, target] of targets) {
+    const isUsable = existsSync(link) && (contains(realPathOf(copy), realPathOf(link)) || isReachableBy(user, target));
+    if (isUsable || !existsSync(target) || contains(target, source)) continue;
+    rmSync(link);
+    cpSync(target, link, { recursive: true, dereference: true });
+  }
 }
 
 /** Creates a directory with mode 0700 that belongs to the Postgres user. */

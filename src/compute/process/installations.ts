@@ -1,8 +1,8 @@
 /** The Postgres builds that a platform or an agent offers, ready for the Postgres user to run. */
-import { isAbsolute } from 'node:path';
 import { describeUnavailableBuild, type PgBuild, type PgBuildName } from '../../api/settings/pg-builds.ts';
 import { StrataError } from '../../base/errors.ts';
 import { PG_VERSIONS, type PgVersion } from '../../postgres/version.ts';
+import { isOwnBuild } from '../confinement/own-build.ts';
 import { choosableOrigins, fallbackOrigin, listBuilds, locateBuild, runnableBuilds } from './builds.ts';
 import {
   availablePgVersions,
@@ -106,7 +106,7 @@ export class Installations {
   async #provide(pgVersion: number, name: string): Promise<PostgresInstallation> {
     const found = await this.#find(supportedVersion(pgVersion), name);
     const reachable = reachableInstallation(found, this.#user, this.#stagingDir);
-    if (isAbsolute(found.build) || found.build === 'distribution') this.#ownBinDirs.add(reachable.binDir);
+    if (isOwnBuild(found.build)) this.#ownBinDirs.add(reachable.binDir);
     return reachable;
   }
 

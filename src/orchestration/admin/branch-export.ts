@@ -155,7 +155,7 @@ async function exportInto(job: ExportJob): Promise<Omit<ExportedDirectory, 'path
       env['LOCPATH'] = [locales, process.env['LOCPATH']].filter(Boolean).join(':');
     }
     const host = { user, runDir: job.runDir, ...job.file?.confinement };
-    const launcher = await optionalLauncher(installation.binDir, host, job.onWarning);
+    const launcher = await optionalLauncher(installation, host, job.onWarning);
     const launch = launcher && { launcher, writable: [staging] };
     const session = { installation, dataDir: staging, user, settings, env, sharedMemoryDir, signal, launch };
     await runInEachDatabase(session, [REMOVE_PLATFORM_SCHEMA]);

@@ -149,9 +149,11 @@ export async function runInitdb(options: TemplateOptions, workDir: string, dataD
         { cause: error },
       );
     }
+    const mayBeHidden = launcher?.readable.length && /does not exist|No such file|Permission denied/.test(stderr ?? '');
+    const hint = mayBeHidden ? '\nIf the file exists, confinement hides it: name it in --confinement-paths' : '';
     throw new StrataError(
       'internal',
-      `initdb of Postgres ${installation.fullVersion} failed: ${stderr?.trim() ?? String(error)}`,
+      `initdb of Postgres ${installation.fullVersion} failed: ${stderr?.trim() ?? String(error)}${hint}`,
       {
         cause: error,
       },
