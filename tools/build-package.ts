@@ -6,6 +6,7 @@
  */
 import { cpSync, rmSync, writeFileSync } from 'node:fs';
 import { join, relative, resolve } from 'node:path';
+import { StrataError } from '../src/base/errors.ts';
 import { sourceFilesOf } from '../src/base/native-library.ts';
 import { buildClient } from './build-client.ts';
 import { buildConsole } from './build-console.ts';
@@ -37,3 +38,12 @@ for (const built of ['console/build', 'cli/build'])
 writeFileSync(join(TARGET, 'THIRD-PARTY-LICENSES'), licensesOf(bundles) + LOCALE_NOTICE);
 // Bundle Node only for the npm package. Tests and the container image use the Node in node_modules.
 if (process.env['npm_lifecycle_event'] === 'prepare') bundleNode(join(TARGET, 'runtime'));
+// An installation from git also runs this script. It compiles the libraries at its first start, and downloads nothing.
+if (process.env['npm_command'] === 'pack') {
+  const { buildPackagedLibraries } = await import('./packaged-libraries.ts');
+  await buildPackagedLibraries(join(TARGET, 'native')).catch((error: unknown) => {
+    // Packing still works without a compiler, or without access to conda-forge.
+    if (!(error instanceof StrataError) || error.code === 'internal') throw error;
+    console.error(`strata: this package lacks the native libraries, and will need a C compiler: ${error.message}`);
+  });
+}

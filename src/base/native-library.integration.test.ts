@@ -12,7 +12,8 @@ import {
 import { tmpdir } from 'node:os';
 import { basename, join } from 'node:path';
 import { after, test } from 'node:test';
-import { buildNativeLibrary, type NativeSources } from './native-library.ts';
+import { noOldestSysroot, OLDEST_SYSROOT } from '../../test/clients/programs.ts';
+import { buildNativeLibrary, buildPortableLibrary, type NativeSources } from './native-library.ts';
 
 const root = mkdtempSync(join(tmpdir(), 'strata-build-'));
 const sources: NativeSources = { title: 'a number', prefix: 'number-', directory: join(root, 'sources') };
@@ -83,6 +84,20 @@ test('a service started from the systemd units finds precompiled libraries witho
   } finally {
     process.env['PATH'] = PATH;
     delete process.env['NODE_COMPILE_CACHE'];
+    delete process.env['STRATA_NATIVE_LIBRARY_DIR'];
+  }
+});
+
+test('a library for the oldest glibc needs no compiler, unless it is stale', { skip: noOldestSysroot }, async () => {
+  const { PATH } = process.env;
+  const portable = await buildPortableLibrary(sources, OLDEST_SYSROOT, join(root, 'portable'));
+  try {
+    Object.assign(process.env, { PATH: '/nowhere', STRATA_NATIVE_LIBRARY_DIR: join(root, 'portable') });
+    assert.deepEqual(readFileSync(await build(join(root, 'installed'))), readFileSync(portable));
+    const changed = { ...sources, flags: ['-DCHANGED'] };
+    await assert.rejects(buildNativeLibrary(changed, join(root, 'installed')), /no C compiler was found/);
+  } finally {
+    process.env['PATH'] = PATH;
     delete process.env['STRATA_NATIVE_LIBRARY_DIR'];
   }
 });

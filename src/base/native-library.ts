@@ -1,8 +1,9 @@
 /**
  * Builds the project's native libraries with the machine's C compiler. In a clone, npm builds them
- * (tools/prepare-clone.ts). Otherwise, they are built at the first start.
+ * (tools/prepare-clone.ts). `npm pack` includes them for one architecture (tools/packaged-libraries.ts). Otherwise,
+ * they are built at the first start.
  *
- * A library's name contains two hashes: one of its sources, compiler flags and the machine's libc, and one of its own
+ * A library's name contains two hashes: one of its sources, compiler flags, architecture and libc, and one of its own
  * bytes. A changed source therefore yields a different file. An intact file is never recompiled, or overwritten while a
  * process has it loaded. A corrupt file is never used.
  */
@@ -24,6 +25,10 @@ const COMPILERS = ['cc', 'gcc', 'clang'];
  */
 const FLAGS = ['-std=gnu11', '-O2', '-fPIC', '-shared', '-fvisibility=hidden', '-Werror=implicit-function-declaration'];
 const COMPILE_STALL_MS = 120_000;
+/** A library that was built for this glibc also loads with each later one. */
+const OLDEST_GLIBC = '2.28';
+/** The libraries of the npm package, in `dist/`. */
+const PACKAGED = join(import.meta.dirname, '../native');
 /** The headers for addons, which every Node installation includes. */
 export const NODE_HEADERS = join(dirname(dirname(process.execPath)), 'include/node');
 
@@ -102,30 +107,40 @@ function fingerprintOf(path: string): string {
  * `internal` with the compiler's output if compilation fails.
  */
 export async function buildNativeLibrary(sources: NativeSources, directory: string): Promise<string> {
-  const names = sourceFilesOf(sources);
-  const flags = [...FLAGS.filter((flag) => !sources.isProgram || flag !== '-shared'), ...(sources.flags ?? [])];
-  const hash = createHash('sha256').update([arch(), libcVersion(), ...flags].join(' '));
-  for (const name of names) hash.update(`\0${name}\0`).update(readFileSync(join(sources.directory, name)));
-  const naming = { prefix: `${sources.prefix}${shortened(hash)}`, suffix: sources.isProgram ? '' : '.so' };
-
+  const naming = namingOf(sources, libcVersion());
   const present = findIntact(directory, naming);
   if (present !== undefined) return present;
   // bin/node sets NODE_COMPILE_CACHE to a directory that all data directories share. Compiled native libraries are
   // cached there too.
   const shared = process.env['NODE_COMPILE_CACHE'];
-  const known = [shared, process.env['STRATA_NATIVE_LIBRARY_DIR']]
-    .map((each) => (each === undefined ? undefined : findIntact(each, naming)))
-    .find((path) => path !== undefined);
+  const namings = [naming, namingOf(sources, OLDEST_GLIBC)];
+  const [known] = [PACKAGED, shared, process.env['STRATA_NATIVE_LIBRARY_DIR']].flatMap((place) =>
+    place === undefined ? [] : namings.flatMap((each) => findIntact(place, each) ?? []),
+  );
   if (known !== undefined) return add(directory, naming, (output) => copyFileSync(known, output));
 
-  const inputs = names.filter((name) => name.endsWith('.c')).map((name) => join(sources.directory, name));
-  const headers = sources.headers === undefined ? [] : ['-isystem', sources.headers];
-  const path = await add(directory, naming, (output) =>
-    compile([...flags, ...headers, '-o', output, ...inputs, '-ldl'], sources.title),
-  );
+  const path = await add(directory, naming, (output) => compile(sources, output, []));
   // Errors are ignored, because the shared cache of compiled libraries may belong to another user.
   if (shared !== undefined) await add(shared, naming, (output) => copyFileSync(path, output)).catch(() => {});
   return path;
+}
+
+/** Compiles a library for every supported glibc. `sysroot` has the headers and the libraries of the oldest. */
+export function buildPortableLibrary(sources: NativeSources, sysroot: string, directory: string): Promise<string> {
+  // Without -B and -L, gcc prefers the host's startup files and libraries, which it finds relative to itself.
+  const flags = [`--sysroot=${sysroot}`, `-B${sysroot}/usr/lib64`, `-L${sysroot}/lib64`, `-L${sysroot}/usr/lib64`];
+  return add(directory, namingOf(sources, OLDEST_GLIBC), (output) => compile(sources, output, flags));
+}
+
+function flagsOf(sources: NativeSources): string[] {
+  return [...FLAGS.filter((flag) => !sources.isProgram || flag !== '-shared'), ...(sources.flags ?? [])];
+}
+
+function namingOf(sources: NativeSources, libc: string): Naming {
+  const hash = createHash('sha256').update([arch(), libc, ...flagsOf(sources)].join(' '));
+  for (const name of sourceFilesOf(sources))
+    hash.update(`\0${name}\0`).update(readFileSync(join(sources.directory, name)));
+  return { prefix: `${sources.prefix}${shortened(hash)}`, suffix: sources.isProgram ? '' : '.so' };
 }
 
 /** Lists the library's source files, relative to its directory. */
@@ -215,7 +230,11 @@ function libcVersion(): string {
   return header.glibcVersionRuntime ?? 'another libc';
 }
 
-async function compile(args: readonly string[], title: string): Promise<void> {
+async function compile(sources: NativeSources, output: string, moreFlags: readonly string[]): Promise<void> {
+  const { title, directory } = sources;
+  const inputs = sourceFilesOf(sources).flatMap((name) => (name.endsWith('.c') ? join(directory, name) : []));
+  const headers = sources.headers === undefined ? [] : ['-isystem', sources.headers];
+  const args = [...flagsOf(sources), ...moreFlags, ...headers, '-o', output, ...inputs, '-ldl'];
   const preferred = process.env['CC'];
   const compilers = preferred ? [preferred, ...COMPILERS] : COMPILERS;
   for (const compiler of compilers) {
@@ -232,7 +251,8 @@ async function compile(args: readonly string[], title: string): Promise<void> {
   throw new StrataError(
     'bad-request',
     `no C compiler was found (tried ${compilers.join(', ')}), and ${title} needs one: ` +
-      'install gcc or clang (for example apt-get install gcc libc6-dev), or set CC',
+      'install gcc or clang (for example apt-get install gcc libc6-dev), set CC, ' +
+      `or install a package that "npm pack" has built on ${arch()}`,
   );
 }
 

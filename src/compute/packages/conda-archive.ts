@@ -33,18 +33,19 @@ const USED_BY_PGXS = /^(include|lib\/pgxs)(\/|$)|^lib\/libpg\w+\.a$/;
 
 type Filter = (path: string) => boolean;
 
-/**
- * Unpacks verified `bytes` into `directory`, for use after that directory is renamed to `prefix`. `hasHeaders` keeps
- * the files that are needed to compile extensions.
- */
+/** Also accepts the files that are needed to compile extensions. */
+export function isUsedWithPgxs(path: string): boolean {
+  return USED_BY_PGXS.test(path) || isUsedAtRunTime(path);
+}
+
+/** Unpacks verified `bytes` into `directory`, for use after that directory is renamed to `prefix`. */
 export async function unpackArchive(
   fileName: string,
   bytes: Buffer,
   directory: string,
   prefix: string,
-  hasHeaders = false,
+  isWanted: Filter = isUsedAtRunTime,
 ): Promise<void> {
-  const isWanted: Filter = (path) => (hasHeaders && USED_BY_PGXS.test(path)) || isUsedAtRunTime(path);
   const isZip = fileName.endsWith('.conda');
   await (isZip
     ? unzip(bytes, 'info-', directory, isWanted)

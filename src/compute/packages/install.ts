@@ -12,7 +12,7 @@ import { renameDurably } from '../../base/disk/durable-file.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatBytes } from '../../base/format.ts';
 import type { Archive, Build } from './catalog.ts';
-import { unpackArchive } from './conda-archive.ts';
+import { isUsedWithPgxs, unpackArchive } from './conda-archive.ts';
 import { compiledPath, createPublicDirectory, packagePath, packagesDirectory } from './directories.ts';
 import { openSource, type Source } from './source.ts';
 
@@ -46,7 +46,7 @@ export async function installBuild(
       if (!existsSync(prefix)) {
         await mkdir(partial);
         await readArchives(build, options, ({ path }, bytes) =>
-          unpackArchive(path, bytes, partial, prefix, build.name === 'postgres'),
+          unpackArchive(path, bytes, partial, prefix, build.name === 'postgres' ? isUsedWithPgxs : undefined),
         );
         await sealTree(partial, options.signal);
         await renameDurably(partial, prefix);

@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { before, describe, test, type TestContext } from 'node:test';
 import { PLATFORM_FILE_NAME } from '../../../src/api/control.ts';
 import { runDirectoryOf } from '../../../src/orchestration/host/platform-directory.ts';
+import { NATIVE_LIBRARIES } from '../../../tools/native-libraries.ts';
 import { slow } from '../../extent.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { Agent } from '../agents/agent.ts';
@@ -17,7 +18,7 @@ import { newMachine, run } from './new-machine.ts';
 const NPM_12 = 'npm@12';
 const PNPM = 'pnpm@12';
 
-describe('the npm package installs with only Node, npm, git and a C compiler', slow(), async () => {
+describe('the npm package installs with only Node and npm', slow(), async () => {
   const { folder: directory, clone, env, use, pack } = await newMachine();
   const project = join(directory, 'project');
   const example = join(clone, 'examples/testing');
@@ -67,8 +68,12 @@ describe('the npm package installs with only Node, npm, git and a C compiler', s
     for (const name of ['commander', 'fastify', 'preact']) {
       assert.match(licenses, new RegExp(`^${name} [\\d.]+ \\(MIT\\)\n\n.*MIT.*\n\nCopyright`, 'im'));
     }
+    const native = join(project, 'node_modules/strata/dist/native');
+    assert.equal(readdirSync(native).length, NATIVE_LIBRARIES.length);
+    for (const name of readdirSync(native))
+      assert.doesNotMatch(readFileSync(join(native, name), 'latin1'), /GLIBC_2\.(29|[3-9]\d)/, name);
     await use(project, ['npx', '--no', '--', 'strata', 'start'], ['npx', '--no', '--', 'strata']);
-    // Check that the native Node addon was built, because the proxy also starts without it.
+    // Check that the native Node addon was found, because the proxy also starts without it.
     assert.match(readdirSync(join(project, '.strata')).join(), /strata-proxy-[\w-]+\.so/);
   });
 

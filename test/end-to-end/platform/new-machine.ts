@@ -1,7 +1,7 @@
 /**
  * Simulates a machine that has only the README's prerequisites. The repository's files are copied to a new directory,
- * and the npm package is built from them. HOME is empty, and PATH has only Node, npm, git, a C compiler and basic shell
- * utilities. npm's cache is shared with the real machine.
+ * and the npm package is built from them. HOME is empty, and PATH has only Node, npm, git, basic shell utilities and,
+ * until the package is built, a C compiler. npm's cache is shared with the real machine.
  */
 import assert from 'node:assert/strict';
 import { execFile, execFileSync, spawn } from 'node:child_process';
@@ -67,15 +67,23 @@ export async function newMachine() {
   }
   return { folder, clone, env, use, pack };
 
-  /** Runs `npm pack` in the clone, and returns the path of the tarball. */
+  /** Runs `npm pack` in the clone, removes the compiler from the machine, and returns the path of the tarball. */
   async function pack(): Promise<string> {
     symlinkSync(join(repository, 'node_modules'), join(clone, 'node_modules'));
     const preload = join(folder, 'fast-gzip.cjs');
     writeFileSync(preload, FAST_GZIP);
-    await run('node', ['--require', preload, join(bin, 'npm'), 'pack', '--pack-destination', folder], {
-      cwd: clone,
-      env,
-    });
+    const { NODE_EXTRA_CA_CERTS, STRATA_CONDA_CHANNEL } = process.env;
+    // Optimize, because glibc's headers then define some functions inline that the shim replaces.
+    const { stderr } = await run(
+      'node',
+      ['--require', preload, join(bin, 'npm'), 'pack', '--pack-destination', folder],
+      {
+        cwd: clone,
+        env: { ...env, NODE_EXTRA_CA_CERTS, STRATA_CONDA_CHANNEL, CC: onPath('gcc') },
+      },
+    );
+    assert.doesNotMatch(stderr, /lacks the native libraries/);
+    for (const program of ['gcc', 'as', 'ld']) rmSync(join(bin, program));
     return join(
       folder,
       readdirSync(folder).find((name) => name.endsWith('.tgz'))!,
