@@ -4,7 +4,10 @@ import type { JobRunner } from './jobs/job.ts';
 import type { DatabaseImport, DatabaseImportOptions } from './v2/imports.ts';
 
 /** A request with its defaults filled in. It has both `project_id` and `branch_id`, or neither. */
-export type DatabaseImportRequest = DatabaseImportOptions & { readonly name: string };
+export type DatabaseImportRequest = DatabaseImportOptions & {
+  readonly name: string;
+  readonly acceptsOtherLocale?: boolean;
+};
 
 export interface DatabaseImportAdmin {
   /** Lists the imports, latest first. */

@@ -22,7 +22,8 @@ export function nearestForms(form: DatabaseForm): DatabaseForm[] {
   const plain = { encoding, collate: 'C', ctype: encoding === 'UTF8' ? 'C.UTF-8' : 'C' };
   // A libc locale name, such as de_DE.UTF-8@euro, begins with a language and a country.
   const language = /^[a-z]{2,3}(?:[_-][A-Z]{2})?(?![A-Za-z])/.exec(collate)?.[0].replace('_', '-');
-  const icuLocale = provider === 'icu' ? locale : language;
+  // Windows spells the language out. ICU's root locale is closer to it than the order of code points.
+  const icuLocale = provider === 'icu' ? locale : (language ?? (/^[A-Z][a-z]+[_ ]/.test(collate) ? 'und' : undefined));
   return [
     own,
     ...(provider === 'icu' ? [{ ...own, ...plain }] : []),
@@ -60,18 +61,45 @@ export interface EmptyDatabase {
  * one with the same sort order and case folding, or else the closest one. Returns the new database's properties.
  */
 export async function recreateLike(source: DatabaseProperties, database: EmptyDatabase): Promise<DatabaseProperties> {
-  const { name, connect } = database;
+  return (await recreate(source, database, (made) => isAlike(source, made))).made;
+}
+
+/**
+ * Like `recreateLike`, for the target of an import. A dump file has only the name of its locale, so no other locale is
+ * known to be alike. `substitution` describes a replacement that can change the results of queries.
+ */
+export async function recreateForImport(
+  source: DatabaseForm | DatabaseProperties,
+  database: EmptyDatabase,
+): Promise<{ made: DatabaseProperties; substitution?: string }> {
+  const isKnown = 'order' in source;
+  const isSame = (made: DatabaseProperties): boolean => isKnown && isAlike(source, made);
+  const { made, isOwn } = await recreate(source, database, (each) => !isKnown || isSame(each));
+  if (isOwn || isSame(made)) return { made };
+  const substitution =
+    `the source uses ${describeForm(source)}, which the platform lacks, so the database gets ${describeForm(made)}: ` +
+    'ORDER BY, range conditions, upper() and lower() can return other results';
+  return { made, substitution };
+}
+
+/** Uses the first form whose result `fits`, or else the first that exists. `isOwn` is true for the source's own. */
+async function recreate(
+  source: DatabaseForm,
+  { name, connect }: EmptyDatabase,
+  fits: (made: DatabaseProperties) => boolean,
+): Promise<{ made: DatabaseProperties; isOwn: boolean }> {
   const inspect = (): Promise<DatabaseProperties> => connect(name, propertiesOf);
   const asItIs = await inspect();
-  if (describeForm(asItIs) === describeForm(source)) return asItIs;
+  if (describeForm(asItIs) === describeForm(source)) return { made: asItIs, isOwn: true };
   return connect('postgres', async (client) => {
     const replace = async (form: DatabaseForm): Promise<void> => {
       await client.query(`DROP DATABASE IF EXISTS ${escapeIdentifier(name)}`);
       await client.query(createDatabaseSql(name, form));
     };
+    const forms = nearestForms(source);
     let nearest: DatabaseForm | undefined;
     let refusal: unknown;
-    for (const form of nearestForms(source)) {
+    for (const form of forms) {
       try {
         await replace(form);
       } catch (error) {
@@ -82,12 +110,12 @@ export async function recreateLike(source: DatabaseProperties, database: EmptyDa
         continue;
       }
       const made = await inspect();
-      if (isAlike(source, made)) return made;
+      if (fits(made)) return { made, isOwn: form === forms[0] };
       nearest ??= form;
     }
     if (nearest === undefined) throw refusal;
     await replace(nearest);
-    return inspect();
+    return { made: await inspect(), isOwn: nearest === forms[0] };
   });
 }
 

@@ -1,7 +1,7 @@
 /**
  * The source of an import: a database on a server (source/server-source.ts) or a dump file (restore/file-source.ts).
  */
-import type { DatabaseProperties } from './database-properties.ts';
+import type { DatabaseForm, DatabaseProperties } from './database-properties.ts';
 
 export interface ImportSource {
   /** The source's Postgres major version, if known. */
@@ -17,6 +17,8 @@ export interface ImportSource {
   readonly schedulerSettings?: Readonly<Record<string, string>>;
   /** The source database's properties, if known. */
   readonly properties?: DatabaseProperties;
+  /** The encoding and locale that a dump file names. */
+  readonly form?: DatabaseForm | undefined;
   /** Runs a query that returns one JSON value. Absent for a file. */
   readonly ask?: (query: string) => Promise<unknown>;
   /** Notes to show to the user when the import ends. */

@@ -15,11 +15,15 @@ export interface RestoreError {
   readonly name: string;
   readonly message: string;
   readonly isFatal: boolean;
+  /** Where the script has the statement, unless the name of pg_dump's entry tells that. */
+  readonly place?: string | undefined;
 }
 
 export interface RestoredStatement {
   /** The beginning of the statement, without leading comments. */
   readonly sql: string;
+  /** Such as `line 12`. */
+  readonly place?: string;
   /** The dump entry (a database object or its data) named by the last header comment that pg_dump wrote. */
   readonly entry: DumpEntry | undefined;
   /**
@@ -58,13 +62,14 @@ const STATISTICS = /^SELECT \* FROM pg_catalog\.pg_restore_\w+_stats\(/;
  * triggers.
  */
 const PREPARES_FOR_DATA = /^(?:DROP TABLE\s|ALTER TABLE .* (?:DIS|EN)ABLE TRIGGER ALL$)/i;
-const PUBLIC_SCHEMA = /^CREATE SCHEMA "?public"?$/i;
+const PUBLIC_SCHEMA = /^CREATE\s+SCHEMA\s+"?public"?$/i;
 const SETTING = /^SET\s+(?!transaction_(?:isolation|read_only|deferrable)\b)\w+\s*(?:=|TO\b)/i;
 const DATA = /^(?:COPY|INSERT INTO)\s+((?:"(?:[^"]|"")+"|[^\s"(])+)/i;
 
 /** SQLSTATEs of a missing table, schema, function, column or other object. */
 const UNDEFINED_OBJECT = /^(?:42P01|3F000|42883|42703|42704)$/;
 const DUPLICATE_SCHEMA = '42P06';
+const SYNTAX_ERROR = '42601';
 /**
  * SQLSTATEs that are always fatal: connection, integrity, aborted transaction, rollback, resource, lock, operator, I/O
  * and internal errors. 08001 is about another server, such as that of a materialized view's foreign table.
@@ -73,6 +78,12 @@ const ALWAYS_FATAL = /^(?:08(?!001)|23|25P02|40|53|55P03|57|58030|XX00[12])/;
 const SRID_ADVICE =
   'a dump has your own SRIDs after the tables that need them: import from the running server, ' +
   'or move the data of spatial_ref_sys directly after the extension with "pg_restore --use-list"';
+const PATH_ADVICE =
+  'if the function names an object without its schema, ' +
+  'give it a path in the source with "ALTER FUNCTION … SET search_path = …"';
+const VARIABLE_ADVICE = 'a psql variable has no value: set it to a constant with \\set';
+const FILE_ADVICE =
+  'the script reads a file of its server: import the archive that it came with, or use \\copy in "strata psql"';
 const CAUSES_MAX = 3;
 const QUOTED_MAX = 60;
 /** Error messages are truncated to this length, because one can quote a whole value. */
@@ -85,11 +96,30 @@ const MESSAGE_MAX = 1_000;
 export function restoreError(statement: RestoredStatement, error: Error): RestoreError | undefined {
   const code = error instanceof DatabaseError ? error.code : undefined;
   if (code !== undefined && isHarmless(statement.sql, code)) return undefined;
-  const isFatal = code === undefined || ALWAYS_FATAL.test(code) || !mayFail(statement);
-  const command = error instanceof DatabaseError ? /strata extensions install .*/.exec(error.hint ?? '') : null;
-  const advice =
-    command !== null ? `run "${command[0]}"` : statement.isFromPgDump && isMissingSrid(error) && SRID_ADVICE;
-  return { ...describe(statement), message: advice ? `${error.message} (${advice})` : error.message, isFatal };
+  const losesConstraint = /^CREATE UNIQUE |\sADD CONSTRAINT /.test(statement.sql) && isMissingInFunction(error);
+  const isFatal = code === undefined || ALWAYS_FATAL.test(code) || !mayFail(statement) || losesConstraint;
+  const advice = adviceOn(statement, error);
+  const place = !statement.isFromPgDump || code === SYNTAX_ERROR ? statement.place : undefined;
+  return { ...describe(statement), message: advice ? `${error.message} (${advice})` : error.message, isFatal, place };
+}
+
+/** Returns true if the body of a function names an object that was not found. */
+export function isMissingInFunction(error: unknown): boolean {
+  return error instanceof DatabaseError && UNDEFINED_OBJECT.test(error.code ?? '') && functionOf(error) !== undefined;
+}
+
+function functionOf({ where = '' }: DatabaseError): string | undefined {
+  return /^(?:SQL|PL\/pgSQL) function (".*?"|\S+\(.*?\))/m.exec(where)?.[1];
+}
+
+function adviceOn({ sql, isFromPgDump }: RestoredStatement, error: Error): string | undefined {
+  if (!(error instanceof DatabaseError)) return undefined;
+  const command = /strata extensions install .*/.exec(error.hint ?? '')?.[0];
+  if (command !== undefined) return `run "${command}"`;
+  if (isFromPgDump && isMissingSrid(error)) return SRID_ADVICE;
+  if (isFromPgDump && isMissingInFunction(error)) return `in function ${functionOf(error)}; ${PATH_ADVICE}`;
+  if (error.code === SYNTAX_ERROR && error.message.endsWith(' ":"') && /[^:]:['"]?\w/.test(sql)) return VARIABLE_ADVICE;
+  return /^COPY\b[^']*\bFROM\s+E?'/i.test(sql) ? FILE_ADVICE : undefined;
 }
 
 /** PostGIS reports an SRID that `spatial_ref_sys` lacks with the SQLSTATE of an internal error. */
@@ -170,7 +200,8 @@ export function describeFailure(errors: readonly RestoreError[], hasDefinitions 
     hasDefinitions || missingName(last) === undefined
       ? ''
       : '; the dump has only data, so import it into a branch that has the schema, with --branch and --into-nonempty';
-  return `could not restore ${subjectOf(last)}: ${last.message}${causes.join('')}${hint}`;
+  const place = last.place === undefined ? '' : ` (${last.place})`;
+  return `could not restore ${subjectOf(last)}: ${last.message}${place}${causes.join('')}${hint}`;
 }
 
 /**

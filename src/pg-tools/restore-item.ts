@@ -20,9 +20,11 @@ export type RestoreItem =
   | { readonly kind: 'end' }
   /** The source's own SRIDs of PostGIS, as a JSON array of rows (early-srids.ts). */
   | { readonly kind: 'srids'; readonly json: string }
-  /** One statement, in the dump's encoding. */
-  | { readonly kind: 'statement'; readonly sql: Buffer }
+  /** The first line of the messages that precede pg_dump's output. */
+  | { readonly kind: 'not-sql'; readonly text: string; readonly line: number }
+  /** One statement, in the dump's encoding. With `lastLine`, the INSERT statements that start up to that line. */
+  | { readonly kind: 'statement'; readonly sql: Buffer; readonly line: number; readonly lastLine?: number }
   /** A `COPY … FROM stdin` with its data. Data that the caller does not read is skipped. */
-  | { readonly kind: 'copy'; readonly sql: Buffer; readonly data: AsyncIterable<Buffer> }
-  /** A switch to another database, to which the following items belong. */
-  | { readonly kind: 'connect'; readonly database: string };
+  | { readonly kind: 'copy'; readonly sql: Buffer; readonly line: number; readonly data: AsyncIterable<Buffer> }
+  /** A new connection, to which the following items belong. Undefined stands for the previous database or user. */
+  | { readonly kind: 'connect'; readonly database: string | undefined; readonly user: string | undefined };

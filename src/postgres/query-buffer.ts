@@ -36,7 +36,10 @@ export class QueryBuffer {
   /** The text of the current statement so far. */
   #text = '';
   #scanner = new StatementScanner({ stopsAtColons: true });
+  #hasColon = false;
   readonly #variable: ReadVariable;
+  /** If true, plain string literals have backslash escapes, from the next `take` on. */
+  hasEscapes = false;
 
   constructor(variable: ReadVariable = () => undefined) {
     this.#variable = variable;
@@ -44,6 +47,15 @@ export class QueryBuffer {
 
   get text(): string {
     return this.#text;
+  }
+
+  /** Whether the statement so far has more than white space and comments. */
+  get hasText(): boolean {
+    return this.#scanner.hasText || this.#hasColon;
+  }
+
+  get open(): StatementScanner['open'] {
+    return this.#scanner.open;
   }
 
   /**
@@ -60,7 +72,8 @@ export class QueryBuffer {
   take(): string {
     const text = this.#text;
     this.#text = '';
-    this.#scanner = new StatementScanner({ stopsAtColons: true });
+    this.#hasColon = false;
+    this.#scanner = new StatementScanner({ stopsAtColons: true, hasEscapes: this.hasEscapes });
     return text;
   }
 
@@ -111,6 +124,7 @@ export class QueryBuffer {
     const value = variable === null || isRecursive ? undefined : this.#variableText(variable);
     if (value === undefined || variable?.[1] === undefined) {
       this.#text += value ?? line.slice(0, length);
+      this.#hasColon = true;
       return rest;
     }
     // The substituted value of an unquoted psql variable is scanned too, because it may contain a semicolon.

@@ -26,6 +26,9 @@ export const RISKS = {
   accept_notes: { help: 'cut over although the branch lacks what the notes of its status name' },
   accept_open_rows: { help: 'let developers and project keys read the rows' },
   accept_other_commits: { help: 'revert although that also undoes or omits other commits of the followed source' },
+  accept_other_locale: {
+    help: "use the closest locale if the platform lacks the source's, although results can differ",
+  },
   accept_replaced: { help: 'confirm that the rules still fit after columns or tables were renamed or replaced' },
   accept_takeover: { help: 'permanently replace the previous platform, although it may still be running' },
   accept_unlimited_wal: { help: "follow although the slot's WAL can fill the disk of the source" },

@@ -7,7 +7,7 @@ import { operation } from './operations.ts';
 import { project } from './projects.ts';
 import { buildName, displayName, id, identifier } from './request-values.ts';
 import type { RouteTable } from './route.ts';
-import { bytes, flag, neonObject, text, time } from './values.ts';
+import { bytes, flag, neonObject, risk, text, time } from './values.ts';
 
 const dataImport = record(
   {
@@ -55,7 +55,15 @@ export type DataImportOptions = Static<typeof dataImportRequest>;
 
 const databaseImport = record(
   { id: text, name: text, state: enumOf('receiving', 'running', 'finished', 'failed'), started_at: time },
-  { finished_at: time, progress: text, error: text, project_id: text, branch_id: text, notes: list(text) },
+  {
+    finished_at: time,
+    progress: text,
+    error: text,
+    project_id: text,
+    branch_id: text,
+    notes: list(text),
+    risks: list(risk),
+  },
 );
 export type DatabaseImport = Static<typeof databaseImport>;
 

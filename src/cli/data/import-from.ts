@@ -7,6 +7,7 @@
  */
 import { once } from 'node:events';
 import type { Client } from 'pg';
+import { risksOf } from '../../api/access/risks.ts';
 import { clientJobs } from '../../api/client/client-jobs.ts';
 import { eventOf } from '../../api/jobs/interruptions.ts';
 import { Job } from '../../api/jobs/job.ts';
@@ -66,7 +67,7 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
       await assertEmpty(target, options);
       await preloadLibraries(platform, source, target);
       const roles = sourceRoles && (await importRoles(platform, sourceRoles, target));
-      const database = await openDatabase(source, target);
+      const database = await openDatabase(platform, source, target);
       const copied = await copy(context, source, target, database.encoding, options.roles, signal, job);
       await roles?.finish();
       await database.finish();
@@ -199,10 +200,11 @@ async function cleanUpFailedImport(
             'to get the previous state, create a branch from a point before the import',
     );
   }
-  if (options.keep) return failure(`; project ${project.id} was kept`);
+  const isRejected = error instanceof CliError && risksOf(error) !== undefined;
+  if (options.keep && !isRejected) return failure(`; project ${project.id} was kept`);
   try {
     await platform.api.request('DELETE /projects/:project', { project: project.id, query: { failed_import: true } });
-    return failure('; the new project was removed');
+    return isRejected ? error : failure('; the new project was removed');
   } catch (problem) {
     const { message } = toStrataError(problem);
     if (problem instanceof CliError && problem.code === 'CONFLICT') return failure(`; ${message}`);

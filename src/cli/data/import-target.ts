@@ -2,6 +2,7 @@
 import type { Client } from 'pg';
 import { verifiedUri } from '../../api/client/verified-uri.ts';
 import { refusal } from '../../api/access/branch-rules.ts';
+import { isAccepted, type Risk } from '../../api/access/risks.ts';
 import type { ApplyGrants } from '../../api/v2/imports.ts';
 import type { Project } from '../../api/v2/projects.ts';
 import { connectionUri, withClient } from '../projects/connect.ts';
@@ -13,7 +14,7 @@ import {
   type PropertyStatement,
   propertiesOf,
 } from '../../pg-tools/database-properties.ts';
-import { recreateLike, textDifferences } from '../../pg-tools/database-locale.ts';
+import { recreateForImport, textDifferences } from '../../pg-tools/database-locale.ts';
 import { findBranch, quote } from '../client/entities.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -125,7 +126,8 @@ async function findOrCreate(
   const { pgVersion, notes } = chooseVersion(platform, options, source);
   const build = options.pgBuild === undefined ? await chooseImportBuild(api, source, pgVersion) : undefined;
   notes.push(...(build?.notes ?? []));
-  const database = options.database ?? (source.database === 'postgres' ? undefined : source.database);
+  const database =
+    options.database ?? (/^(?:postgres|template[01])$/.test(source.database ?? '') ? undefined : source.database);
   const {
     project,
     branch,
@@ -215,7 +217,11 @@ export interface TargetDatabase {
  * Prepares the target database. A new database gets the source's properties. For an existing database, the differences
  * are only reported.
  */
-export async function openDatabase(source: ImportSource, target: Target): Promise<TargetDatabase> {
+export async function openDatabase(
+  { api }: SelectedPlatform,
+  source: ImportSource,
+  target: Target,
+): Promise<TargetDatabase> {
   const { database: name, isNew } = target;
   const connect = <T>(database: string, use: (client: Client) => Promise<T>): Promise<T> => {
     const uri = new URL(target.sessionUri);
@@ -226,11 +232,20 @@ export async function openDatabase(source: ImportSource, target: Target): Promis
   const notes =
     defaults.rowCount === 0 ? [] : [`the imported objects also got the default privileges of ${target.role}`];
   const there = source.properties;
-  if (there === undefined) {
-    const { encoding } = await connect(name, propertiesOf);
-    return { encoding, notes, refused: [], finish: async () => {} };
+  const form = isNew ? (there ?? source.form) : undefined;
+  const { made: here, substitution } =
+    form === undefined
+      ? { made: await connect(name, propertiesOf), substitution: undefined }
+      : await recreateForImport(form, { name, connect });
+  if (substitution !== undefined) {
+    const message = `${substitution}; to avoid that, install the locale on the platform's machines`;
+    const risk: Risk = { name: 'accept_other_locale', message };
+    if (!isAccepted(api.acceptance, risk)) await api.onRisks([risk]);
   }
-  const here = isNew ? await recreateLike(there, { name, connect }) : await connect(name, propertiesOf);
+  if (there === undefined) {
+    if (substitution !== undefined) notes.push(substitution);
+    return { encoding: here.encoding, notes, refused: [], finish: async () => {} };
+  }
   const different = differentStatements(there, here, name);
   notes.push(...textDifferences(there, here));
   const refused: RestoreError[] = [];

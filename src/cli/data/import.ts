@@ -4,6 +4,7 @@
  */
 import type { Command } from 'commander';
 import { type CliContext, platformCommand } from '../client/context.ts';
+import { withRisks } from '../client/consent.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { importFrom } from './import-from.ts';
 import type { ImportOptions } from './import-options.ts';
@@ -20,8 +21,9 @@ the connection string on standard input (--from -). A dump can be in any pg_dump
 format, compressed or not.
 
 The database of a new project gets the encoding, locale and settings of the
-source, or the closest that this machine supports. The roles of a server are
-copied without their passwords. Each object keeps its owner if that role exists.
+source. If the platform lacks that locale, the import stops unless you accept
+the closest one. The roles of a server are copied without their passwords. Each
+object keeps its owner if that role exists.
 The final report lists the differences from the source. It also lists the
 objects that could not be restored, such as extensions that require a superuser
 and grants to roles that do not exist. If any data cannot be restored, the
@@ -44,7 +46,8 @@ is the only superuser. The final report lists the differences from the source.`,
 const STRING_MAX = 10_000;
 
 export function importCommand(context: CliContext): Command {
-  return platformCommand('import', 'import a database from a Postgres server, a dump or a data directory', HELP)
+  const description = 'import a database from a Postgres server, a dump or a data directory';
+  return withRisks(platformCommand('import', description, HELP), 'accept_other_locale')
     .argument('[source]', 'connection string or dump to import; an alternative to --from')
     .option(
       '--from <source>',

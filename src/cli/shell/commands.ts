@@ -1,6 +1,6 @@
 /** Backslash commands of the built-in shell. An unsupported command is rejected by name. */
 import { dirname, resolve } from 'node:path';
-import { commandWords, splitCommand } from './command-words.ts';
+import { commandWords, connectWords, splitCommand } from '../../pg-tools/psql-words.ts';
 import { connectionError, withDatabase } from './connection.ts';
 import { copyCommand } from './copy-command.ts';
 import { unsupportedError } from './errors.ts';
@@ -192,8 +192,8 @@ async function send({ session, buffer, words }: Call, style: Partial<TableStyle>
   return isFine;
 }
 
-async function reconnect({ session, words }: Call): Promise<boolean> {
-  const [database, user] = words.map((word) => (word === '-' ? undefined : word));
+async function reconnect({ session, written }: Call): Promise<boolean> {
+  const [database, user] = connectWords(written, (name) => session.variables.get(name));
   const target = database === undefined ? session.target : withDatabase(session.target, database);
   try {
     await session.connect(user === undefined ? target : { ...target, user });

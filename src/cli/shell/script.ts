@@ -5,7 +5,7 @@ import { runCommand } from './commands.ts';
 import { fileError } from './errors.ts';
 import { EXIT, type ShellSession } from './session.ts';
 import { type Draft, type SourceLines, StreamLines } from './source-lines.ts';
-import { readerOf } from './variables.ts';
+import { readerOf } from '../../pg-tools/psql-words.ts';
 
 const HELP = 'Statements end with a semicolon. Type \\? for shell commands, \\h for help with SQL, or \\q to quit.';
 

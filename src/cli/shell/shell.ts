@@ -10,7 +10,7 @@ import { type ConnectionTarget, connectionError, targetFromEnvironment, withData
 import { PromptedLines } from './prompted-lines.ts';
 import { runFile, runFileForCode, runScript } from './script.ts';
 import { QueryBuffer } from '../../postgres/query-buffer.ts';
-import { readerOf } from './variables.ts';
+import { readerOf } from '../../pg-tools/psql-words.ts';
 import { EXIT, ShellSession } from './session.ts';
 import { setOption, setVariable } from './settings.ts';
 import { type SourceLines, StreamLines } from './source-lines.ts';

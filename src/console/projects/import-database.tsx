@@ -5,6 +5,7 @@
 import type { ComponentChildren, JSX } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
+import { accept, type Acceptance, describeRisks, type Risk } from '../../api/access/risks.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { allows } from '../../api/v2/client-helpers.ts';
 import type { Project } from '../../api/v2/projects.ts';
@@ -12,6 +13,7 @@ import { formatBytes } from '../../base/format.ts';
 import { useAccess } from '../access.ts';
 import { api, ApiError, useApi } from '../api.ts';
 import { useBranchDatabase } from '../parts/branch-database.tsx';
+import { askConsent } from '../parts/consent.tsx';
 import { Dialog } from '../parts/dialog.tsx';
 import { Choice, TextField } from '../parts/field.tsx';
 import { Failure } from '../parts/notice.tsx';
@@ -19,6 +21,8 @@ import { Failure } from '../parts/notice.tsx';
 /** Size of each uploaded part, small enough to send in a few seconds over a slow connection. */
 const PART_BYTES = 8 * 1024 * 1024;
 const CONFLICT = 409;
+/** For each import that this page has begun, the function that begins it again. The server keeps no source. */
+const repetitions = new Map<string, (acceptance: Acceptance) => Promise<void>>();
 
 async function sendDump(id: string, file: File): Promise<void> {
   try {
@@ -102,12 +106,13 @@ function ImportDialog({ target, dropped, onSending, onClose }: ImportDialogProps
   const [database, setDatabase] = useState<string>();
   const [isIntoNonempty, setIsIntoNonempty] = useState(false);
   const name = wantedName ?? file?.name.replace(/\..*$/, '') ?? '';
-  const begin = async () => {
+  const begin = async (acceptance: Acceptance) => {
     if (file === undefined && connectionString === '')
       throw new Error('Enter a connection string or select a dump file.');
     if (file?.size === 0) throw new Error(`${file.name} is empty. Select a file created by pg_dump.`);
     const { import: begun } = await api.request('POST /database_imports', {
       body: {
+        ...acceptance,
         import: {
           ...(file === undefined ? { connection_string: connectionString } : {}),
           ...(target === undefined
@@ -122,6 +127,7 @@ function ImportDialog({ target, dropped, onSending, onClose }: ImportDialogProps
         },
       },
     });
+    repetitions.set(begun.id, begin);
     if (file !== undefined) onSending(sendDump(begun.id, file));
   };
   const where =
@@ -137,7 +143,7 @@ function ImportDialog({ target, dropped, onSending, onClose }: ImportDialogProps
       title={target === undefined ? 'Import a database' : `Import into ${target.branch.name}`}
       verb="Import"
       command={['import', '--from', file?.name ?? '-', ...where]}
-      onConfirm={begin}
+      onConfirm={() => begin({})}
       onClose={onClose}
     >
       <p>
@@ -213,6 +219,11 @@ function DatabaseImports({ branchId }: { readonly branchId: string | undefined }
   const imports = data?.imports.filter((each) => branchId === undefined || each.branch_id === branchId) ?? [];
   const [error, setError] = useState<unknown>();
   const end = (id: string) => api.request('DELETE /database_imports/:import', { import: id }).catch(setError);
+  const repeat = async (id: string, risks: readonly Risk[]) => {
+    await askConsent(risks);
+    await repetitions.get(id)!(accept({}, risks));
+    await end(id);
+  };
   if (imports.length === 0) return null;
   return (
     <section aria-label="Imports">
@@ -235,7 +246,12 @@ function DatabaseImports({ branchId }: { readonly branchId: string | undefined }
                 <span class="quiet" role="status">
                   {each.state === 'finished' ? 'imported' : (each.progress ?? (isOver ? '' : 'starting…'))}
                 </span>
-                {each.error !== undefined && <Failure error={each.error} />}
+                {each.error !== undefined && <Failure error={each.risks ? describeRisks(each.risks) : each.error} />}
+                {each.risks !== undefined && repetitions.has(each.id) && (
+                  <button type="button" class="small" onClick={() => void repeat(each.id, each.risks!).catch(setError)}>
+                    Accept and repeat…
+                  </button>
+                )}
                 {each.notes !== undefined && each.notes.length > 0 && (
                   <details>
                     <summary>Differences from the source ({each.notes.length})</summary>

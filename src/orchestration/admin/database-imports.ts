@@ -12,6 +12,7 @@ import { createInterface } from 'node:readline';
 import type { Readable } from 'node:stream';
 import { pipeline } from 'node:stream/promises';
 import { text } from 'node:stream/consumers';
+import { flagOf, type Risk, RiskError } from '../../api/access/risks.ts';
 import { interruptible, type Job, JobCancelled, type JobRunner } from '../../api/jobs/job.ts';
 import type { DatabaseImportAdmin, DatabaseImportRequest } from '../../api/database-imports.ts';
 import type { DatabaseImport } from '../../api/v2/imports.ts';
@@ -190,6 +191,7 @@ export class DatabaseImports implements DatabaseImportAdmin {
     const { name } = started.status;
     const [, script = ''] = process.argv;
     const command = ['import', '--from', from, ...whereTo(name, started.target)];
+    if (started.target.acceptsOtherLocale) command.push(flagOf('accept_other_locale'));
     // Hide the PG* variables and ~/.pgpass, so that an API caller cannot use the credentials of the platform's user.
     const child = spawn(process.execPath, [...process.execArgv, script, ...command, ...platform, '--output', 'json'], {
       cwd: started.folder,
@@ -214,7 +216,14 @@ export class DatabaseImports implements DatabaseImportAdmin {
     if (exitCode !== 0) {
       // The import command installs its SIGTERM handler before it creates anything.
       const left = signal === 'SIGTERM' ? 'nothing was created' : `check ${name}: its contents are incomplete`;
-      const message = signal === null ? messageIn(lastLine) : `the import was terminated (${signal}): ${left}`;
+      const { message, risks } =
+        signal === null
+          ? errorIn(lastLine)
+          : { message: `the import was terminated (${signal}): ${left}`, risks: undefined };
+      if (risks !== undefined) {
+        this.#changed(started, { risks: [...risks] });
+        throw new RiskError(risks);
+      }
       throw job.signal.aborted ? new JobCancelled(message) : new StrataError('unavailable', message);
     }
     const report = JSON.parse(output) as Report;
@@ -243,11 +252,11 @@ function isUnderway({ state }: DatabaseImport): boolean {
   return state === 'receiving' || state === 'running';
 }
 
-/** Extracts the error message from the last line of the import command's standard error. */
-function messageIn(line: string): string {
+/** Extracts the error from the last line of the import command's standard error. */
+function errorIn(line: string): { readonly message: string; readonly risks?: readonly Risk[] } {
   try {
-    return (JSON.parse(line) as { readonly message: string }).message;
+    return JSON.parse(line) as ReturnType<typeof errorIn>;
   } catch {
-    return line === '' ? 'the import was cancelled' : line;
+    return { message: line === '' ? 'the import was cancelled' : line };
   }
 }

@@ -13,6 +13,10 @@ const TRAILER = '-- PostgreSQL database dump complete';
  */
 export const PG_DUMP_PREAMBLE = /^SET check_function_bodies = false\b/;
 
+export function isDumpHeader(line: string): boolean {
+  return line.trimEnd() === HEADER;
+}
+
 export class DumpBounds {
   #isHeaderOpen = false;
   #isRestricted = false;

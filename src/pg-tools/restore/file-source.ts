@@ -8,8 +8,9 @@ import { dirname, join } from 'node:path';
 import { pipeline } from 'node:stream/promises';
 import { createGunzip } from 'node:zlib';
 import { CliError } from '../../base/cli-error.ts';
+import type { DatabaseForm } from '../database-properties.ts';
 import type { ImportSource } from '../import-source.ts';
-import { ARCHIVE_MAGIC, isCustomArchive, readContents } from './archive-contents.ts';
+import { ARCHIVE_MAGIC, type ArchiveContents, isCustomArchive, readContents } from './archive-contents.ts';
 import {
   createZstdDecompress,
   customData,
@@ -21,6 +22,7 @@ import {
 } from './archive-files.ts';
 import { archiveScript } from './archive-script.ts';
 import { ByteReader } from './byte-reader.ts';
+import { createdDatabase, ScriptDatabases } from './script-databases.ts';
 import { asWritten, decodeHead } from './script-encoding.ts';
 import { readScript } from './sql-script.ts';
 
@@ -28,6 +30,7 @@ type Chunks = () => AsyncIterable<Buffer>;
 
 interface DumpScript {
   readonly database?: string | undefined;
+  readonly form?: DatabaseForm | undefined;
   readonly serverVersion?: string | undefined;
   readonly script: Chunks;
 }
@@ -52,12 +55,12 @@ const CREATES_EXTENSION = /^CREATE EXTENSION (?:IF NOT EXISTS )?"?([\w-]+)/i;
 export async function openFileSource(path: string): Promise<ImportSource> {
   const dump = await openDump(path);
   const { script } = dump;
-  const databases = new Set<string>();
+  const databases = new ScriptDatabases();
   const extensions: string[] = [];
   let tables = 0;
   let bytes = 0;
   for await (const item of readScript(script())) {
-    if (item.kind === 'connect') databases.add(item.database);
+    databases.note(item);
     if (item.kind === 'statement') bytes += item.sql.length;
     if (item.kind === 'statement' && item.sql.toString('latin1', 0, BINARY_UPGRADE.length) === BINARY_UPGRADE) {
       throw new CliError(
@@ -71,15 +74,17 @@ export async function openFileSource(path: string): Promise<ImportSource> {
     for await (const chunk of item.data) bytes += chunk.length;
   }
   if (bytes === 0) throw new CliError(`${path} has no statements: there is nothing to import`);
-  if (databases.size > 1) {
+  const { filled } = databases;
+  if (filled.length > 1) {
     throw new CliError(
-      `${path} has several databases (${[...databases].join(', ')}): dump each database separately with pg_dump`,
+      `${path} has several databases (${filled.join(', ')}): dump each database separately with pg_dump`,
     );
   }
   const major = Number.parseInt(dump.serverVersion ?? '', 10);
   return {
     major: Number.isNaN(major) ? undefined : major,
-    database: dump.database ?? [...databases][0],
+    database: dump.database ?? filled[0],
+    form: dump.form ?? databases.formOf(filled[0] ?? ''),
     ...{ tables, bytes, extensions, notes: [], script },
   };
 }
@@ -135,9 +140,8 @@ async function headOf(chunks: AsyncIterable<Buffer>): Promise<Buffer> {
 }
 
 async function openCustom(chunks: Chunks): Promise<DumpScript> {
-  const { database, serverVersion } = await readContents(new ByteReader(chunks()));
   return {
-    ...{ database, serverVersion },
+    ...describe(await readContents(new ByteReader(chunks()))),
     async *script() {
       const reader = new ByteReader(chunks());
       const contents = await readContents(reader);
@@ -161,8 +165,12 @@ async function openFiles(open: OpenFile): Promise<DumpScript> {
   const toc = open(CONTENTS);
   if (toc === undefined) throw new CliError(`the tar file is not a pg_dump archive: it has no ${CONTENTS}`);
   const contents = await readContents(new ByteReader(toc));
-  const { database, serverVersion } = contents;
-  return { database, serverVersion, script: () => archiveScript(contents, filesData(open)) };
+  return { ...describe(contents), script: () => archiveScript(contents, filesData(open)) };
+}
+
+function describe({ database, serverVersion, entries }: ArchiveContents): Omit<DumpScript, 'script'> {
+  const definition = entries.find(({ kind }) => kind === 'DATABASE')?.definition ?? '';
+  return { database, serverVersion, form: createdDatabase(Buffer.from(definition, 'latin1').toString())?.form };
 }
 
 /**

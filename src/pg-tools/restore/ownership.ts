@@ -15,13 +15,16 @@ interface Transfer {
   readonly owner: string;
 }
 
+/** A group that matches an identifier. */
+export const NAME = /("(?:[^"]|"")+"|[^\s"]+)/.source;
+
 const TRANSFERS_AT_ONCE = 100;
 /** The SQLSTATE classes of a missing object or privilege, and of an unsupported change. */
 const REJECTED = /^(?:0A|0L|3F|42|55000)/;
 /** The warnings privilege_not_revoked and privilege_not_granted. */
 const NO_EFFECT = ['01006', '01007'];
 /** These need a project owner's special privileges, which their owners in the source do not have here. */
-const NEEDS_PROJECT_OWNER = /^ALTER (?:EVENT TRIGGER|SUBSCRIPTION|DATABASE) /;
+const NEEDS_PROJECT_OWNER = /^ALTER\s+(?:EVENT\s+TRIGGER|SUBSCRIPTION|DATABASE)\s/i;
 const REVOKES_ALL = /^REVOKE ALL (ON [^]*) FROM ((?:"[^"]*")+|\S+)$/;
 const ON_WHOLE_OBJECT = new RegExp(
   '^(GRANT|REVOKE) ([A-Z,]+) ON (FUNCTION|PROCEDURE|TABLE|SEQUENCE|TYPE|SCHEMA|FOREIGN DATA WRAPPER) ([^]*) ' +
@@ -65,25 +68,26 @@ export class Ownership {
     if (!NEEDS_PROJECT_OWNER.test(sql)) this.#pending.push({ sql, owner });
   }
 
-  /** The session must not be in a transaction. */
-  async flush(): Promise<void> {
+  /** The session must not be in a transaction. `isQualified` is false if the statements can omit a schema. */
+  async flush(isQualified = true): Promise<void> {
     if (this.#pending.length === 0) return;
     for (const owner of new Set(this.#pending.map((each) => each.owner))) {
       if (await this.#canActAs(owner)) continue;
       if (await this.#attempt(`GRANT ${quoteName(owner)} TO SESSION_USER`)) this.#roles = undefined;
       if (!(await this.#canActAs(owner))) this.replaced.add(readable(owner));
     }
+    const all = this.#pending.splice(0).filter(({ owner }) => this.#roles!.has(owner));
+    if (all.length === 0) return;
     const schemas = (await this.#names(CLOSED_SCHEMAS)).map((name) => quoteName(name));
     // A new owner needs CREATE on the object's schema. No other session sees this grant.
     const transfer = (some: readonly Transfer[]): Promise<boolean> => {
       const sql = some.map((each) => each.sql).join(';\n');
-      const named = schemas.filter((name) => sql.includes(name.slice(1, -1))).join();
+      const named = schemas.filter((name) => !isQualified || sql.includes(name.slice(1, -1))).join();
       const privilege = `CREATE ON SCHEMA ${named}`;
       return this.#attempt(
         named === '' ? sql : `GRANT ${privilege} TO PUBLIC; ${sql}; REVOKE ${privilege} FROM PUBLIC`,
       );
     };
-    const all = this.#pending.splice(0).filter(({ owner }) => this.#roles!.has(owner));
     for (let at = 0; at < all.length; at += TRANSFERS_AT_ONCE) {
       const some = all.slice(at, at + TRANSFERS_AT_ONCE);
       if (await transfer(some)) continue;
@@ -143,7 +147,8 @@ export class Ownership {
 }
 
 export function unquote(name: string): string {
-  return name.startsWith('"') ? name.slice(1, -1).replaceAll('""', '"') : name;
+  if (name.startsWith('"')) return name.slice(1, -1).replaceAll('""', '"');
+  return name.replace(/[A-Z]/g, (letter) => letter.toLowerCase());
 }
 
 function parseGrant(sql: string): ImportedGrant | undefined {

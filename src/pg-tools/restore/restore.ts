@@ -9,6 +9,7 @@ import {
   canContinueAfter,
   describeFailure,
   hasSeveralParts,
+  isMissingInFunction,
   type RestoredStatement,
   type RestoreError,
   restoreError,
@@ -17,7 +18,9 @@ import {
 import type { DumpEntry, RestoreItem } from '../restore-item.ts';
 import { PG_DUMP_PREAMBLE } from './dump-bounds.ts';
 import { EarlySrids } from '../early-srids.ts';
-import { Ownership, unquote } from './ownership.ts';
+import { NAME, Ownership, unquote } from './ownership.ts';
+import { RestoreSession } from './restore-session.ts';
+import { createdDatabase } from './script-databases.ts';
 import { beginningOf } from './sql-script.ts';
 
 export interface Restored {
@@ -39,24 +42,27 @@ export interface Restored {
 type OnTable = (name: string, tableCount: number) => void;
 
 /**
- * The session settings for a restore, which override the database's own. `lc_monetary` is fixed because a money value
- * such as `1.234,50` means a different amount in another locale.
+ * Matches the dump statements that a restore skips. The target database already exists, so it is not dropped, and its
+ * sessions are not ended for that. SET and RESET SESSION AUTHORIZATION need a superuser. A dump must not turn off the
+ * lock timeout, because a prepared transaction can hold a lock forever.
  */
-const SETTINGS = `SET default_transaction_read_only = off; SET idle_session_timeout = 0; SET statement_timeout = 0;
-  SET lock_timeout = '1min'; SET lc_monetary = 'C'`;
-const NAME = /("(?:[^"]|"")+"|[^\s"]+)/.source;
-/**
- * Matches the dump statements that a restore skips. CREATE and DROP DATABASE are skipped because the target database
- * already exists. SET and RESET SESSION AUTHORIZATION are skipped because they need a superuser. A dump must not
- * turn off the lock timeout, because a prepared transaction can hold a lock forever.
- */
-const LEFT_OUT = /^(?:(?:CREATE|DROP) DATABASE\s|(?:RE)?SET SESSION AUTHORIZATION\b|SET lock_timeout = 0\b)/i;
+const LEFT_OUT = new RegExp(
+  String.raw`^(?:(?:CREATE|DROP)\s+DATABASE|SELECT\s+(?:pg_catalog\.)?pg_terminate_backend|` +
+    String.raw`(?:RE)?SET\s+SESSION\s+AUTHORIZATION|SET lock_timeout = 0)\b`,
+  'i',
+);
 const SETS_GRANTOR = new RegExp(`^SET SESSION AUTHORIZATION ${NAME}`);
 /** Matches the statements before which the objects must have their owners. */
 const NEEDS_OWNERS = /^(?:GRANT|REVOKE|ALTER DEFAULT PRIVILEGES|CREATE EVENT TRIGGER|REFRESH) /;
-const CHANGES_OWNER = new RegExp(`^ALTER ([^]*)\\sOWNER TO ${NAME}$`, 'i');
+const CHANGES_OWNER = new RegExp(String.raw`^ALTER\s([^]*)\sOWNER\s+TO\s+${NAME}$`, 'i');
+const OWNED_SCHEMA = new RegExp(
+  String.raw`^(CREATE\s+SCHEMA\s+(?:IF\s+NOT\s+EXISTS\s+)?${NAME})\s+AUTHORIZATION\s+${NAME}$`,
+  'i',
+);
 const ON_DATABASE = new RegExp(
-  `^(?:ALTER|(?:COMMENT|GRANT|REVOKE|SECURITY LABEL|ALTER ROLE)\\b[^']*? (?:ON|IN)) DATABASE ${NAME}`,
+  String.raw`^(?:ALTER|(?:COMMENT|GRANT|REVOKE|SECURITY LABEL|ALTER\s+(?:ROLE|USER))\b[^']*?\s(?:ON|IN))` +
+    String.raw`\s+DATABASE\s+${NAME}\s*(SET\s+search_path\b[^;]*$)?`,
+  'i',
 );
 const DISABLED_SUBSCRIPTION = new RegExp(`^CREATE SUBSCRIPTION ${NAME}[^]*\\(connect = false`);
 const SWITCHES_TRIGGERS = /^(ALTER TABLE .* (DIS|EN)ABLE TRIGGER) ALL$/;
@@ -73,25 +79,34 @@ export async function restore(
   keepsOwners = false,
   applyGrants?: ApplyGrants,
 ): Promise<Restored> {
-  await client.query(SETTINGS);
+  const session = await RestoreSession.open(client);
   const { rows } = await client.query<{ name: string }>('SELECT current_database() AS name');
   const canSetReplicationRole = await client.query('SET session_replication_role = origin').then(
     () => true,
     () => false,
   );
   const ownership = keepsOwners ? new Ownership(client) : undefined;
-  const restoration = new Restoration(client, rows[0]!.name, canSetReplicationRole, onTable, ownership, applyGrants);
+  const restoration = new Restoration(
+    client,
+    session,
+    rows[0]!.name,
+    canSetReplicationRole,
+    onTable,
+    ownership,
+    applyGrants,
+  );
   for await (const item of joinInserts(items)) await restoration.apply(item);
   if (client.getTransactionStatus() !== 'I') {
     throw new CliError('the dump is incomplete: it ends inside a transaction, without COMMIT');
   }
-  await ownership?.flush();
+  await ownership?.flush(restoration.isQualified);
   if (applyGrants !== undefined) await ownership?.retryGrants(applyGrants);
   return restoration.result();
 }
 
 class Restoration {
   readonly #client: Client;
+  readonly #session: RestoreSession;
   readonly #database: string;
   readonly #canSetReplicationRole: boolean;
   readonly #onTable: OnTable;
@@ -109,11 +124,14 @@ class Restoration {
   #grantor: string | undefined;
   #isFromPgDump = false;
   #hasDefinitions = false;
-  /** The source database's name, in a dump made with `--create`. */
-  #sourceDatabase: string | undefined;
+  /** The databases that the script names, each with whether it connects to that database. */
+  readonly #sourceDatabases = new Map<string, boolean>();
+  /** The SET statement for the search path that the script gives to a database of another name than the target. */
+  #setSourcePath: string | undefined;
 
   constructor(
     client: Client,
+    session: RestoreSession,
     database: string,
     canSetReplicationRole: boolean,
     onTable: OnTable,
@@ -123,10 +141,14 @@ class Restoration {
     this.#applyGrants = applyGrants;
     this.#ownership = ownership;
     this.#client = client;
+    this.#session = session;
     this.#database = database;
     this.#canSetReplicationRole = canSetReplicationRole;
     this.#onTable = onTable;
   }
+
+  /** True if pg_dump wrote the last statement, so that it names each schema. */
+  isQualified = true;
 
   async apply(item: RestoreItem): Promise<void> {
     switch (item.kind) {
@@ -141,21 +163,38 @@ class Restoration {
         this.#isFromPgDump = false;
         return;
       case 'connect':
-        this.#sourceDatabase = item.database;
+        if (item.database !== undefined) this.#sourceDatabases.set(item.database, true);
+        if (item.user !== undefined) this.#owners.add(item.user);
+        return this.#session.reconnect(this.#setSourcePath);
+      case 'not-sql':
+        this.#errors.push({
+          kind: '',
+          name: `line ${item.line}`,
+          message: `"${item.text}" is not SQL`,
+          isFatal: false,
+        });
         return;
       case 'srids':
         this.#srids = new EarlySrids(this.#client, item.json);
         return;
       case 'statement': {
         const sql = withoutColumnVersion(item.sql);
-        return sql === undefined ? undefined : this.#execute(sql);
+        const { line, lastLine = line } = item;
+        if (sql === undefined) return;
+        const place = lastLine === line ? `line ${line}` : `lines ${line} to ${lastLine}`;
+        for (const each of withSeparateOwner(sql)) await this.#execute(each, place);
+        return;
       }
       case 'copy':
-        return this.#execute(item.sql, item.data);
+        return this.#execute(item.sql, `line ${item.line}`, item.data);
     }
   }
 
   result(): Restored {
+    const message = `not created, because the script does not connect to it; the objects are in ${this.#database}`;
+    for (const [name, isUsed] of this.#sourceDatabases) {
+      if (!isUsed && name !== this.#database) this.#errors.push({ kind: 'DATABASE', name, message, isFatal: false });
+    }
     return {
       tableCount: this.#tableCount,
       rowCount: this.#rowCount,
@@ -166,15 +205,19 @@ class Restoration {
     };
   }
 
-  async #execute(bytes: Buffer, data?: AsyncIterable<Buffer>): Promise<void> {
+  async #execute(bytes: Buffer, place: string, data?: AsyncIterable<Buffer>): Promise<void> {
     const sql = beginningOf(bytes);
     this.#isFromPgDump ||= PG_DUMP_PREAMBLE.test(sql);
+    this.isQualified = this.#isFromPgDump;
     this.#hasDefinitions ||= /^CREATE\s/i.test(sql);
     const owner = newOwnerOf(sql);
+    if (owner !== undefined && /^(?:current_user|current_role|session_user)$/.test(owner)) return;
     if (owner !== undefined) this.#owners.add(owner);
-    if (this.#isFromPgDump) await this.#trackOwners(sql, bytes);
+    await this.#trackOwners(sql, bytes);
+    const created = createdDatabase(sql)?.name;
+    if (created !== undefined && !this.#sourceDatabases.has(created)) this.#sourceDatabases.set(created, false);
     if (owner !== undefined || LEFT_OUT.test(sql) || this.#skipsSourceDatabase(sql)) return;
-    const statement = { sql, entry: this.#entry, isFromPgDump: this.#isFromPgDump };
+    const statement = { sql, place, entry: this.#entry, isFromPgDump: this.#isFromPgDump };
     const table = tableOf(sql);
     if (data !== undefined || (table !== undefined && !this.#tables.has(table))) {
       this.#tables.add(table ?? '');
@@ -187,7 +230,19 @@ class Restoration {
     if (isGuarded) await this.#client.query('SAVEPOINT strata_import');
     try {
       // The rows of a COPY can be read only once.
-      await withCustomSettings(this.#client, data ? undefined : this.#applyGrants, () => this.#run(sql, bytes, data));
+      const run = () =>
+        withCustomSettings(this.#client, data ? undefined : this.#applyGrants, () => this.#run(sql, bytes, data));
+      if (!this.#isFromPgDump) await run();
+      else if (table !== undefined) await this.#session.withLoginPath(run);
+      else {
+        // A definition is first tried with pg_dump's own path, for which its names were written.
+        const canRepeat = isGuarded || this.#client.getTransactionStatus() === 'I';
+        await run().catch(async (error: unknown) => {
+          if (!canRepeat || !isMissingInFunction(error)) throw error;
+          if (isGuarded) await this.#client.query('ROLLBACK TO SAVEPOINT strata_import');
+          await this.#session.withLoginPath(run);
+        });
+      }
       const subscription = DISABLED_SUBSCRIPTION.exec(sql)?.[1];
       if (subscription !== undefined) {
         // DROP SUBSCRIPTION would otherwise drop the slot that the source still uses.
@@ -205,9 +260,11 @@ class Restoration {
   async #trackOwners(sql: string, bytes: Buffer): Promise<void> {
     if (this.#ownership === undefined) return;
     if (/^(?:RE)?SET SESSION AUTHORIZATION/.test(sql)) this.#grantor = SETS_GRANTOR.exec(textOf(bytes))?.[1];
-    const owner = sql.startsWith('ALTER ') ? newOwnerOf(textOf(bytes)) : undefined;
+    const owner = /^ALTER\s/i.test(sql) ? newOwnerOf(textOf(bytes)) : undefined;
     if (owner !== undefined) this.#ownership.defer(textOf(bytes), owner);
-    if (NEEDS_OWNERS.test(sql) && this.#client.getTransactionStatus() === 'I') await this.#ownership.flush();
+    // Another script than pg_dump's can go on to rename an object, or to change the search path.
+    const isDue = NEEDS_OWNERS.test(sql) || !this.#isFromPgDump;
+    if (isDue && this.#client.getTransactionStatus() === 'I') await this.#ownership.flush(this.#isFromPgDump);
     // Policies apply to the owner of a materialized view, as they do in the source.
     if (sql.startsWith('REFRESH ')) await this.#client.query('SET row_security = on');
   }
@@ -215,7 +272,7 @@ class Restoration {
   async #run(sql: string, bytes: Buffer, data?: AsyncIterable<Buffer>): Promise<void> {
     const isGrant = this.#isFromPgDump && /^(?:GRANT|REVOKE) /.test(sql) && this.#client.getTransactionStatus() === 'I';
     if (isGrant && this.#ownership !== undefined) {
-      const grantor = unquote(this.#grantor ?? textOf(Buffer.from(this.#entry?.owner ?? '')));
+      const grantor = this.#grantor ? unquote(this.#grantor) : textOf(Buffer.from(this.#entry?.owner ?? ''));
       return this.#ownership.grant(textOf(bytes), grantor, this.#entry?.name ?? sql);
     }
     const isTriggerSwitch = this.#isFromPgDump && this.#canSetReplicationRole && SWITCHES_TRIGGERS.test(sql);
@@ -228,8 +285,10 @@ class Restoration {
    * skipped statement is reported as not applied.
    */
   #skipsSourceDatabase(sql: string): boolean {
-    const name = ON_DATABASE.exec(sql)?.[1];
-    if (name === undefined || unquote(name) !== this.#sourceDatabase || unquote(name) === this.#database) return false;
+    const [, name, setPath] = ON_DATABASE.exec(sql) ?? [];
+    if (name === undefined || !this.#sourceDatabases.has(unquote(name)) || unquote(name) === this.#database)
+      return false;
+    if (/^ALTER\s+DATABASE/i.test(sql)) this.#setSourcePath = setPath ?? this.#setSourcePath;
     const message = `not applied, because the target database is named ${this.#database}`;
     this.#errors.push({ kind: 'DATABASE PROPERTIES', name: sql.split('\n', 1)[0]!, message, isFatal: false });
     return true;
@@ -248,6 +307,16 @@ class Restoration {
 
 function textOf(bytes: Buffer): string {
   return bytes.toString('latin1').trim();
+}
+
+/** Splits `CREATE SCHEMA … AUTHORIZATION`, so that the schema is created even if its owner is missing. */
+function withSeparateOwner(bytes: Buffer): Buffer[] {
+  const isSchema = /^CREATE\s+SCHEMA/i.test(bytes.toString('latin1', 0, 100));
+  const [, create, schema = '', owner] = (isSchema && OWNED_SCHEMA.exec(textOf(bytes))) || [];
+  if (create === undefined) return [bytes];
+  // Every database has the schema public already.
+  const change = unquote(schema) === 'public' ? [] : [`ALTER SCHEMA ${schema} OWNER TO ${owner}`];
+  return [create, ...change].map((sql) => Buffer.from(sql, 'latin1'));
 }
 
 /** Returns the new owner if the statement does nothing but change an owner. A comma would indicate a second action. */
@@ -279,16 +348,19 @@ async function* joinInserts(items: AsyncIterable<RestoreItem>): AsyncGenerator<R
   let inserts: Buffer[] = [];
   let insertsTable: string | undefined;
   let size = 0;
+  let [line, lastLine] = [0, 0];
   const joined = (): RestoreItem => {
     const sql = Buffer.concat(inserts);
     inserts = [];
     size = 0;
-    return { kind: 'statement', sql };
+    return { kind: 'statement', sql, line, lastLine };
   };
   for await (const item of items) {
     const table = item.kind === 'statement' ? tableOf(item.sql.toString('latin1', 0, 300)) : undefined;
     if (inserts.length > 0 && (table !== insertsTable || size > JOINED_SIZE)) yield joined();
     if (item.kind === 'statement' && table !== undefined) {
+      if (inserts.length === 0) ({ line } = item);
+      lastLine = item.line;
       // Put the semicolon on a new line, because a statement can end in a comment.
       inserts.push(item.sql, Buffer.from('\n;'));
       insertsTable = table;

@@ -13,6 +13,7 @@ interface Import {
   readonly id: string;
   readonly state: string;
   readonly error?: string;
+  readonly risks?: readonly { readonly name: string }[];
   readonly project_id?: string;
 }
 
@@ -81,6 +82,21 @@ describe('the API imports a database from a server or an uploaded dump', () => {
     assert.deepEqual(await contentsOf(here), await contentsOf(there));
     await Promise.all([there.end(), here.end()]);
   }
+
+  test('a locale that the platform lacks is a risk', async () => {
+    const dump = Buffer.from("CREATE DATABASE shop LOCALE 'tlh_AQ.UTF-8';\n\\c shop;\nCREATE TABLE t ();");
+    const run = async (acceptance: object): Promise<Import> => {
+      const { body } = await platform.api('POST', '/database_imports', { import: { name: 'far' }, ...acceptance });
+      const begun = (body as { import: Import }).import;
+      await send(begun, dump, 0, dump.length);
+      return ended(begun);
+    };
+    const { error, risks } = await run({});
+    assert.match(error!, /tlh_AQ.UTF-8, which the platform lacks[^]*"accept_other_locale":true/);
+    assert.deepEqual([risks?.[0]?.name, await projectNames()], ['accept_other_locale', ['first']]);
+    const { project_id: project } = await run({ accept_other_locale: true });
+    await platform.cli(['projects', 'delete', '--now', '--yes', project!]);
+  });
 
   test('the API imports a database from a running server', async () => {
     const { project_id: project, error } = await ended(await begin({ connection_string: platform.connectionString }));

@@ -8,6 +8,7 @@ import type { DatabaseImportOptions } from '../../../api/v2/imports.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { HIDDEN_ERROR } from '../../access/access.ts';
 import { requireAllowed } from '../../core/branch-traits.ts';
+import { takeIfAccepted } from '../../core/consent.ts';
 import { type ApiScope, apiOf } from '../../routes/serve.ts';
 
 /**
@@ -53,7 +54,9 @@ export function registerDatabaseImports({ server, serve, control }: ApiScope, im
         'the import has no target: specify name for a new project, or project_id and branch_id for an existing branch',
       );
     }
-    return { import: imports.begin({ ...body.import, name, branch_id: target?.id }, operations) };
+    // Only the running import can tell whether the risk applies.
+    const acceptsOtherLocale = takeIfAccepted({ name: 'accept_other_locale', message: 'the locale can be replaced' });
+    return { import: imports.begin({ ...body.import, name, branch_id: target?.id, acceptsOtherLocale }, operations) };
   });
 
   serve('DELETE /database_imports/:import', async ({ params }) => ({ import: await imports.cancel(params.import) }));
