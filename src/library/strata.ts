@@ -36,7 +36,7 @@ export function environmentFor(url: string): Record<string, string | undefined> 
   if (typeof url !== 'string' || !/^postgres(ql)?:/.test(url) || !URL.canParse(url)) {
     throw new StrataError('bad-request', 'environmentFor needs a connection string: pass the url of a lease');
   }
-  return programEnvironment(url, process.env);
+  return programEnvironment(url, process.env, { keepsParameters: false });
 }
 
 /** Connects to a running platform or cluster, from any operating system. */

@@ -81,6 +81,7 @@ const SRID_ADVICE =
 const PATH_ADVICE =
   'if the function names an object without its schema, ' +
   'give it a path in the source with "ALTER FUNCTION … SET search_path = …"';
+const VERSION_ADVICE = 'if the script is for a newer Postgres, choose that with --pg-version';
 const VARIABLE_ADVICE = 'a psql variable has no value: set it to a constant with \\set';
 const FILE_ADVICE =
   'the script reads a file of its server: import the archive that it came with, or use \\copy in "strata psql"';
@@ -119,6 +120,7 @@ function adviceOn({ sql, isFromPgDump }: RestoredStatement, error: Error): strin
   if (isFromPgDump && isMissingSrid(error)) return SRID_ADVICE;
   if (isFromPgDump && isMissingInFunction(error)) return `in function ${functionOf(error)}; ${PATH_ADVICE}`;
   if (error.code === SYNTAX_ERROR && error.message.endsWith(' ":"') && /[^:]:['"]?\w/.test(sql)) return VARIABLE_ADVICE;
+  if (error.code === SYNTAX_ERROR && isFromPgDump && DEFINITION.test(sql)) return VERSION_ADVICE;
   return /^COPY\b[^']*\bFROM\s+E?'/i.test(sql) ? FILE_ADVICE : undefined;
 }
 

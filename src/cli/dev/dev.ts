@@ -10,8 +10,10 @@ import type { DevOptions } from './run-dev.ts';
 const HELP: CommandHelp = {
   notes: `
 The branch is named dev/USER/GIT_BRANCH, and expires after 14 days without use.
-Its connection string is written to .env as DATABASE_URL. A program after "--"
-also gets it in its environment. The file strata.json changes these defaults.
+Its connection string is written to .env as DATABASE_URL, with the database and
+the parameters of the previous value. A program after "--" also gets it in its
+environment, but tests get the database of .env.test. The file strata.json
+changes these defaults.
 
 Without a login or a running platform, a local platform starts on Linux.`,
   examples: ['strata dev', 'strata dev -- npm run dev', 'strata dev --install-hook'],
@@ -26,7 +28,17 @@ export function devCommand(
   const command = projectCommand('dev', 'give the current git branch its own database branch', HELP)
     .usage('[options] [-- <program> [arguments]]')
     .option('--parent <branch>', 'parent of a new branch (default: "base" in strata.json, else the development base)')
-    .option('--role <name>', 'Postgres role to connect as (default: "role" in strata.json, else the database owner)');
+    .option('--role <name>', 'Postgres role to connect as (default: "role" in strata.json, else the database owner)')
+    .option(
+      '--database <name>',
+      'database to connect to (default: "database" in strata.json, else that of the env file)',
+    )
+    .addOption(
+      new Option(
+        '--mode <mode>',
+        'whether the program gets the database of .env.test (default: from its command)',
+      ).choices(['development', 'test']),
+    );
   return withDriverOptions(command)
     .option('--install-hook', 'also install a git hook that switches the database at each checkout')
     .addOption(new Option('--remove-hook', 'only remove that hook').conflicts('installHook'))

@@ -3,22 +3,14 @@
  * any commit that is checked out, so it must lie in the working tree.
  */
 import { createHash } from 'node:crypto';
-import {
-  appendFileSync,
-  chmodSync,
-  existsSync,
-  lstatSync,
-  mkdirSync,
-  readFileSync,
-  realpathSync,
-  statSync,
-} from 'node:fs';
+import { chmodSync, existsSync, lstatSync, readFileSync, realpathSync, statSync } from 'node:fs';
 import { basename, dirname, isAbsolute, join, relative, resolve, sep } from 'node:path';
 import { CliError } from '../../base/cli-error.ts';
-import { REPLACED_FILE } from '../../library/environment/env-files.ts';
+import { readEnvFile, REPLACED_FILE } from '../../library/environment/env-files.ts';
 import { assignments, setVariables } from '../../library/environment/env-text.ts';
-import { isIgnored, isTracked, type Worktree } from './git.ts';
-import { replaceFile, TEMPORARY_FILES } from './replace-file.ts';
+import { addLine, exclude, linesOf } from './git-exclude.ts';
+import { isIgnored, isTracked, otherWorktrees, type Worktree } from './git.ts';
+import { replaceFile } from './replace-file.ts';
 import { type DevSettings, SETTINGS_FILE } from './settings.ts';
 
 const OTHER_FILE = `set "env_file" in ${SETTINGS_FILE} to another file, such as ".env.local"`;
@@ -42,16 +34,26 @@ export async function prepareEnvFile(worktree: Worktree, settings: DevSettings, 
     throw new CliError(`git tracks ${path}, so it must not get a password: ${OTHER_FILE}`);
   }
   // The file stays after a checkout of a commit whose .gitignore does not have it.
-  const exclude = join(worktree.commonDirectory, 'info', 'exclude');
-  const pattern = `/${name.replace(/[\\*?[ ]/g, '\\$&')}`;
-  mkdirSync(dirname(exclude), { recursive: true });
-  for (const each of [TEMPORARY_FILES, pattern]) addLine(exclude, each);
+  const excluded = exclude(worktree, join(worktree.root, name));
   if (wasIgnored) return path;
   if (!(await isIgnored(worktree, name))) {
     throw new CliError(`a "!" rule in .gitignore lets git add ${path}: remove the rule, or ${OTHER_FILE}`);
   }
-  report(`note: git did not ignore ${name}, so it was added to ${exclude}`);
+  report(`note: git did not ignore ${name}, so it was added to ${excluded}`);
   return path;
+}
+
+/**
+ * Returns the file with whose content the env file starts: itself or, in a new worktree, that of another worktree. The
+ * repository's own hook would not copy that file over one that exists.
+ */
+export async function templateOf(worktree: Worktree, path: string, variables: readonly string[]): Promise<string> {
+  if (existsSync(path)) return path;
+  const name = relative(realpathSync.native(worktree.root), path);
+  const others = (await otherWorktrees(worktree)).map((root) => join(root, name));
+  const isTemplate = (each: string): boolean =>
+    lstatSync(each, { throwIfNoEntry: false })?.isFile() === true && variables.some((one) => one in readEnvFile(each));
+  return others.find(isTemplate) ?? path;
 }
 
 /** Sets the variables. Returns true if the content changed. */
@@ -60,9 +62,12 @@ export function updateEnvFile(
   path: string,
   values: Readonly<Record<string, string>>,
   report: Report,
+  template = path,
 ): boolean {
   const before = readBytes(path);
-  const { bytes, replaced } = setVariables(path, before, values);
+  const isCopied = template !== path && !existsSync(path);
+  if (isCopied) report(`note: ${basename(path)} starts as a copy of ${template}`);
+  const { bytes, replaced } = setVariables(path, isCopied ? readBytes(template) : before, values);
   const foreign = replaced.filter(({ value }) => !isWrittenValue(worktree, value));
   if (foreign.length > 0) {
     const backup = join(worktree.commonDirectory, REPLACED_FILE);
@@ -97,19 +102,10 @@ function digest(value: string): string {
   return createHash('sha256').update(value).digest('hex').slice(0, 16);
 }
 
-function linesOf(path: string): string[] {
-  return readBytes(path).toString().split(/\r?\n/);
-}
-
-/** Appends the line, unless the file has it. */
-function addLine(path: string, line: string): void {
-  const lines = linesOf(path);
-  if (!lines.includes(line)) appendFileSync(path, `${lines.at(-1) === '' ? '' : '\n'}${line}\n`);
-}
-
 /** Frameworks that read `.env.local` let it override `.env`, and those that commit `.env` expect secrets there. */
 async function defaultName(worktree: Worktree, { directory, variables }: DevSettings): Promise<string> {
-  if (setsAny(join(directory, '.env.local'), variables)) return '.env.local';
+  const local = await templateOf(worktree, join(realpathSync.native(directory), '.env.local'), variables);
+  if (setsAny(local, variables)) return '.env.local';
   return (await isTracked(worktree, nameIn(worktree, join(directory, '.env')))) ? '.env.local' : '.env';
 }
 

@@ -6,7 +6,7 @@ import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
 import { programEnvironment } from '../../library/environment/program-environment.ts';
 import { updateEnvFile } from './env-file.ts';
-import { planEnvFiles } from './env-plan.ts';
+import { findEnvFiles, planEnvFiles } from './env-plan.ts';
 import { findWorktree } from './git.ts';
 import { readSettings } from './settings.ts';
 
@@ -25,7 +25,10 @@ async function repository(t: TestContext) {
     write: (name: string, text: string) => writeFileSync(join(directory, name), text),
     replace: (name: string, url: string) =>
       updateEnvFile(worktree, join(directory, name), { DATABASE_URL: url }, () => {}),
-    plan: (name: string) => planEnvFiles(worktree, settings, join(directory, name), { uri: COPY, url: COPY }, {}),
+    plan: async (name: string) => {
+      const found = await findEnvFiles(worktree, settings, join(directory, name), {});
+      return planEnvFiles(worktree, settings, found, { uri: COPY, url: COPY });
+    },
   };
 }
 
@@ -48,7 +51,7 @@ test('the original is recognized after its value was replaced, also in a linked 
   await worktree.git('-c', 'user.name=a', '-c', 'user.email=a@example.com', 'commit', '--allow-empty', '-m', 'a');
   await worktree.git('worktree', 'add', 'linked');
   for (const directory of [worktree.root, join(worktree.root, 'linked')])
-    assert.equal(programEnvironment(COPY, { MIGRATOR: PRODUCTION }, directory)['MIGRATOR'], COPY);
+    assert.equal(programEnvironment(COPY, { MIGRATOR: PRODUCTION }, { directory })['MIGRATOR'], COPY);
 });
 
 test('tests get the copy in place of what they would read from a tracked .env', async (t) => {

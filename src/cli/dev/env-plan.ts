@@ -1,10 +1,12 @@
 /** Decides which variables of which env files `strata dev` sets, so that no usual source names another database. */
 import { existsSync, realpathSync } from 'node:fs';
 import { join, relative } from 'node:path';
+import { withParametersOf } from '../../library/environment/connection-text.ts';
+import { expanded } from '../../library/environment/env-text.ts';
 import { packagesBelow, readEnvFile, readReplaced, TEST_FILES } from '../../library/environment/env-files.ts';
 import { KEEP, Redirection } from '../../library/environment/redirection.ts';
 import type { Variables } from '../../library/environment/variable-groups.ts';
-import { isWrittenValue } from './env-file.ts';
+import { isWrittenValue, templateOf } from './env-file.ts';
 import { directoriesOf, isTracked, type Worktree } from './git.ts';
 import { type DevSettings, SETTINGS_FILE } from './settings.ts';
 
@@ -24,16 +26,14 @@ export interface EnvPlan {
   readonly obstacles: readonly string[];
   /** The shell's variables that still name an earlier branch of `strata dev`. */
   readonly stale: readonly string[];
+  /** For each directory and kind of tests, the variables of their env files, as they must be. */
+  readonly tests: readonly Variables[];
 }
 
-/** `path` is the real path of the env file. `uri` is for the settings' variables, and `url` for all others. */
-export async function planEnvFiles(
-  worktree: Worktree,
-  settings: DevSettings,
-  path: string,
-  { uri, url }: { readonly uri: string; readonly url: string },
-  shell: Variables,
-): Promise<EnvPlan> {
+type EnvFiles = Awaited<ReturnType<typeof findEnvFiles>>;
+
+/** Reads what the application can get its database from. `path` is the real path of the env file. */
+export async function findEnvFiles(worktree: Worktree, settings: DevSettings, path: string, shell: Variables) {
   const { directory, variables } = settings;
   const directories = directoriesOf(worktree);
   const filesIn = (folder: string, below = '') =>
@@ -52,21 +52,48 @@ export async function planEnvFiles(
     .filter(({ file }, at, all) => existsSync(file) && all.findIndex((each) => each.file === file) === at)
     .filter(({ file }) => realpathSync.native(file) !== path)
     .map((each) => ({ ...each, values: readEnvFile(each.file) }));
-  const present = readEnvFile(path);
-  const sources = [shell, present, ...usual.filter(({ isForTests }) => !isForTests).map(({ values }) => values)];
+  const template = await templateOf(worktree, path, variables);
+  const present = readEnvFile(template);
+  // The env file is the one that the application prefers, and the files beside it come before those of packages.
+  const sources: Variables[] = [present, ...usual.filter((each) => !each.isForTests).map((each) => each.values), shell];
+  return { path, template, present, usual, sources, shell };
+}
+
+/** `uri` is for the settings' variables, and `url` for all others. */
+export async function planEnvFiles(
+  worktree: Worktree,
+  { directory, variables }: DevSettings,
+  { path, present, usual, sources, shell }: EnvFiles,
+  { uri, url }: { readonly uri: string; readonly url: string },
+): Promise<EnvPlan> {
   const redirection = new Redirection(url, [...sources, ...readReplaced(directory)], variables);
-  const toUri = (names: readonly string[]) => Object.fromEntries(names.map((name) => [name, uri]));
+  const toUri = (names: readonly string[], from: readonly Variables[]) =>
+    Object.fromEntries(
+      names.map((name) => {
+        const original = from.map((source) => expanded({ [name]: source[name] }, sources)[name]).find(Boolean);
+        return [name, withParametersOf(original, uri)];
+      }),
+    );
   const changesOf = (source: Variables) => ({
     ...redirection.of(source),
-    ...toUri(variables.filter((name) => source[name] !== undefined && !redirection.keeps(name))),
+    ...toUri(
+      variables.filter((name) => source[name] !== undefined && !redirection.keeps(name)),
+      [source],
+    ),
   });
-  const own = { ...redirection.of(present), ...toUri(variables) };
+  const own = { ...redirection.of(present), ...toUri(variables, sources) };
+  const tests = new Map<string, Variables>();
   const others = new Map<string, Record<string, string>>();
   const obstacles: string[] = [];
   /** The variables of tracked files that tests read, and that the env file overrides only in development. */
   const exposed: Record<string, string> = {};
   for (const { folder, name, file, values, isForTests } of usual) {
     const changes = isForTests ? redirection.ofTests(values) : changesOf(values);
+    if (isForTests) {
+      const kind = file.replace(/\.local$/, '');
+      const before = tests.get(kind) ?? {};
+      tests.set(kind, { ...before, ...expanded(values, [values, before, ...sources]), ...changes });
+    }
     const [variable] = Object.keys(changes);
     if (variable === undefined) continue;
     const shown = relative(worktree.root, file);
@@ -101,7 +128,7 @@ export async function planEnvFiles(
   for (const name of inShell.filter((each) => !stale.includes(each))) {
     obstacles.push(`${name} is set in this shell, and programs prefer that value: unset it`);
   }
-  return { own, others, obstacles, stale };
+  return { own, others, obstacles, stale, tests: [...tests.values()] };
 }
 
 export function describeObstacles(obstacles: readonly string[]): string {

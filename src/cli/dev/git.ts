@@ -48,6 +48,13 @@ export async function currentBranch({ git, gitDirectory }: Worktree): Promise<st
   return bisected === undefined || /^[\da-f]{40,}$/.test(bisected) ? undefined : bisected;
 }
 
+/** In a linked worktree, returns the roots of the others, with the main one first. */
+export async function otherWorktrees({ git, root, gitDirectory, commonDirectory }: Worktree): Promise<string[]> {
+  if (gitDirectory === commonDirectory) return [];
+  const roots = (await git('worktree', 'list', '--porcelain'))!.match(/(?<=^worktree ).*/gm) ?? [];
+  return roots.map((each) => resolve(each)).filter((each) => each !== root);
+}
+
 /** Returns true if a rebase has just detached HEAD. With `--apply`, it runs the hook before it records its branch. */
 export async function isRebaseStarting({ git }: Worktree): Promise<boolean> {
   const lastMove = await git('log', '--walk-reflogs', '--max-count=1', '--format=%gs', '--no-show-signature');

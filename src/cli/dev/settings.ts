@@ -15,6 +15,7 @@ export interface DevSettings {
   readonly directory: string;
   readonly base?: string | undefined;
   readonly role?: string | undefined;
+  readonly database?: string | undefined;
   readonly envFile?: string | undefined;
   readonly variables: readonly string[];
   readonly driver?: Driver | undefined;
@@ -24,6 +25,7 @@ export interface DevSettings {
 interface Fields {
   readonly base?: string;
   readonly role?: string;
+  readonly database?: string;
   readonly env_file?: string;
   readonly variables?: readonly string[];
   readonly driver?: Driver;
@@ -37,6 +39,7 @@ const isName = (value: unknown): boolean => isText(value) && /^[A-Za-z_]\w*$/.te
 const FIELDS: Readonly<Record<keyof Fields, readonly [(value: unknown) => boolean, string]>> = {
   base: [isText, 'the name of a branch'],
   role: [isText, 'the name of a Postgres role'],
+  database: [isText, 'the name of a database'],
   env_file: [isText, 'a path, such as ".env.local"'],
   variables: [
     (value) => Array.isArray(value) && value.length > 0 && value.every(isName),
@@ -65,6 +68,7 @@ export function readSettings(worktree: Worktree, report: (text: string) => void)
     directory: found ?? worktree.root,
     base: fields.base,
     role: fields.role,
+    database: fields.database,
     envFile: fields.env_file?.replaceAll('\\', '/'),
     variables: fields.variables ?? ['DATABASE_URL'],
     driver: fields.driver,
@@ -83,8 +87,13 @@ export function rememberSettings(worktree: Worktree, { directory }: DevSettings)
   replaceFile(copy, content);
 }
 
-function copyOf({ root, commonDirectory }: Worktree, directory: string): string {
-  return join(commonDirectory, 'strata-settings', relative(root, directory), SETTINGS_FILE);
+/** Returns the place in the git directory for what Strata remembers of the application in `directory`. */
+export function stateOf({ root, commonDirectory }: Worktree, directory: string): string {
+  return join(commonDirectory, 'strata-settings', relative(root, directory));
+}
+
+function copyOf(worktree: Worktree, directory: string): string {
+  return join(stateOf(worktree, directory), SETTINGS_FILE);
 }
 
 function readFields(path: string): Fields {

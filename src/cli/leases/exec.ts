@@ -65,7 +65,7 @@ export function execCommand(context: CliContext, passedOn: readonly string[], ex
       if (options.dataDir === '') throw new CliError('--data-dir must not be an empty string', 2);
       const run: Run = async (lease, variables) => {
         const code = await runUserProgram(context, passedOn, {
-          ...programEnvironment(lease.url, context.environment, context.directory),
+          ...programEnvironment(lease.url, context.environment, { directory: context.directory }),
           ...variables,
         });
         if (code !== undefined && code !== 0 && options.keepFailed) context.printError(await failureReport(lease));
@@ -104,7 +104,7 @@ async function runPrivately(context: CliContext, options: ExecOptions, run: Run)
     const code = await context.runProgram(
       '/bin/sh',
       ['-c', `exec >&2; ${command}`],
-      programEnvironment(url, context.environment, context.directory),
+      programEnvironment(url, context.environment, { directory: context.directory }),
     );
     for (const signal of SIGNALS) process.off(signal, note);
     // If the setup command was interrupted, treat it as failed whatever its exit code. Some migration tools stop at a

@@ -155,9 +155,14 @@ export async function sessionUri(
   return verifiedUri(scope.api, await connectionUri(scope, wanted, options), environment);
 }
 
-/** Returns the connection string of a branch's first database, by default for its owner. */
-export async function branchUri(scope: ProjectScope, branch: Branch, driver: Driver, role?: string): Promise<string> {
-  return uriOf(scope, await targetIn(scope, branch, undefined, { ...(role !== undefined && { role }) }), { driver });
+/** Returns a connection string of a branch, by default for its first database and that database's owner. */
+export async function branchUri(
+  scope: ProjectScope,
+  branch: Branch,
+  driver: Driver,
+  login: Pick<ConnectOptions, 'role' | 'database'>,
+): Promise<string> {
+  return uriOf(scope, await targetIn(scope, branch, undefined, login), { driver });
 }
 
 interface Target {

@@ -110,7 +110,7 @@ async function runOn(
     }
   }
   const environment = {
-    ...programEnvironment(url, context.environment, context.directory),
+    ...programEnvironment(url, context.environment, { directory: context.directory }),
     ...nodeTrust(context, url),
   };
   return (await runUserProgram(context, commandLine, environment, { isOutputToStderr: true })) ?? NOT_FOUND_EXIT_CODE;

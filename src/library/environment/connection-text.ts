@@ -3,6 +3,7 @@
  * a longer value, such as JSON or Java options. A list of keywords (libpq, PDO, Npgsql) must be the whole value.
  */
 import { forDriver } from '../../api/client/driver-forms.ts';
+import { isOfApplication, withQuery, withSettings } from './url-parameters.ts';
 
 /** What a connection string selects. */
 export interface Place {
@@ -20,6 +21,10 @@ export type Redirect = (place: Place) => URL | undefined;
 
 const SCHEMES = String.raw`(?:jdbc:(?:[\w-]+:)*)?(?:postgres(?:ql)?|postgis|pgsql|psql|pgx?\d?|ecto)(?:\+\w+)?`;
 const URLS = new RegExp(String.raw`(?<![\w+])(${SCHEMES})://([^\s"]*[^\s"'])`, 'gi');
+/** The groups are the login, the hosts, the database and the query. */
+const URL_PARTS = /^(?:((?:(?!\?\w+=).)*)@)?([^/?]*)\/?([^?]*)\??(.*)$/;
+const LIBPQ_PAIRS = /(\w+)\s*=\s*('(?:[^'\\]|\\.)*'|[^;\s]*)/g;
+const NPGSQL_PAIRS = /(\w[\w ]*?)\s*=\s*("[^"]*"|'[^']*'|[^;]*)/g;
 const KEYWORDS = /^(?:pgsql:)?\s*[\w ]+=/;
 const ENDPOINT = /(?:endpoint|project)(?:=|%3D)ep-/i;
 const NPGSQL_MODES: Readonly<Record<string, string>> = { 'verify-ca': 'VerifyCA', 'verify-full': 'VerifyFull' };
@@ -30,14 +35,23 @@ export function placesIn(value: string): Place[] {
   return places;
 }
 
-export function rewrite(value: string, redirect: Redirect): string {
-  if (KEYWORDS.test(value) && !value.includes('://')) return rewriteKeywords(value, redirect);
+/** With `keepsParameters`, each string keeps those of its parameters that belong to the application. */
+export function rewrite(value: string, redirect: Redirect, keepsParameters = true): string {
+  if (KEYWORDS.test(value) && !value.includes('://')) return rewriteKeywords(value, redirect, keepsParameters);
   return value.replace(URLS, (whole, scheme: string, rest: string) => {
     const url = placesOfUrl(rest).map(redirect).find(Boolean);
     if (url === undefined) return whole;
-    if (/^jdbc:/i.test(scheme)) return forDriver(url.href, 'jdbc');
-    return /^postgres(ql)?$/i.test(scheme) ? url.href : url.href.replace(/^\w+/, scheme);
+    const copy = /^jdbc:/i.test(scheme) ? forDriver(url.href, 'jdbc') : url.href;
+    return withParametersOf(keepsParameters ? whole : `${scheme}:///`, copy);
   });
+}
+
+/** Gives the URL `copy` the application's parameters of the URL in `original`, and a scheme that names a driver. */
+export function withParametersOf(original: string | undefined, copy: string): string {
+  const [, scheme, rest = ''] = new RegExp(URLS.source, 'i').exec(original ?? '') ?? [];
+  if (scheme === undefined) return copy;
+  const keepsScheme = !/^(?:jdbc:|postgres(?:ql)?$)/i.test(scheme) && !copy.startsWith('jdbc:');
+  return withQuery(keepsScheme ? copy.replace(/^\w+/, scheme) : copy, URL_PARTS.exec(rest)?.[4] ?? '');
 }
 
 /** Returns the libpq parameters of one of Strata's connection strings. */
@@ -54,8 +68,7 @@ export function parametersOf(url: URL): Readonly<Record<string, string>> {
 
 /** The URL class rejects what drivers accept: several hosts, and a password that is not encoded. */
 function placesOfUrl(text: string): Place[] {
-  const [, login = '', hosts = '', path = '', query] =
-    /^(?:((?:(?!\?\w+=).)*)@)?([^/?]*)\/?([^?]*)\??(.*)$/.exec(text) ?? [];
+  const [, login = '', hosts = '', path = '', query] = URL_PARTS.exec(text) ?? [];
   const parameters = new URLSearchParams(query);
   return (parameters.get('host') ?? hosts).split(',').map((address) => {
     const [, host = '', port] = /^\[?(.*?)\]?(?::(\d+))?$/.exec(address)!;
@@ -70,7 +83,7 @@ function placesOfUrl(text: string): Place[] {
   });
 }
 
-function rewriteKeywords(value: string, redirect: Redirect): string {
+function rewriteKeywords(value: string, redirect: Redirect, keepsParameters: boolean): string {
   const isPdo = value.startsWith('pgsql:');
   const isNpgsql = !isPdo && /(^|;)\s*database\s*=/i.test(value);
   const end = isNpgsql ? ';' : String.raw`;\s`;
@@ -92,9 +105,13 @@ function rewriteKeywords(value: string, redirect: Redirect): string {
     return redirect({ host: host.trim().toLowerCase(), port, ...rest, namesEndpoint: ENDPOINT.test(value) }) ?? [];
   });
   if (url === undefined) return value;
-  if (isNpgsql) return npgsqlText(parametersOf(url));
+  const own = keepsParameters ? [...value.matchAll(isNpgsql ? NPGSQL_PAIRS : LIBPQ_PAIRS)] : [];
+  const kept = own.flatMap(([pair, name, text]) => (isOfApplication(name!, text!) ? pair : []));
+  const options = own.find(([, name]) => /^options$/i.test(name!))?.[2]?.replace(/^(['"])(.*)\1$/, '$2');
+  const parameters = parametersOf(new URL(withSettings(url.href, options ?? '')));
+  if (isNpgsql) return [npgsqlText(parameters), ...kept].join(';');
   const quote = (text: string) => (/^[^\s'\\;]+$/.test(text) ? text : `'${text.replace(/['\\]/g, '\\$&')}'`);
-  const pairs = Object.entries(parametersOf(url)).map(([name, text]) => `${name}=${quote(text)}`);
+  const pairs = [...Object.entries(parameters).map(([name, text]) => `${name}=${quote(text)}`), ...kept];
   return isPdo ? `pgsql:${pairs.join(';')}` : pairs.join(' ');
 }
 

@@ -3,7 +3,9 @@
  * `[export] NAME=VALUE [# comment]`, where a quoted value can span lines.
  */
 import { CliError } from '../../base/cli-error.ts';
+import type { Variables } from './variable-groups.ts';
 
+const REFERENCE = /\$\{(\w+)(?::?-([^}]*))?\}|\$([A-Z_]\w*)/g;
 const QUOTED = ["'", '"', '`'].map((quote) => String.raw`${quote}(?:\\${quote}|[^${quote}])*${quote}`).join('|');
 /** The groups are the text before the name, the name, the operator, a quoted value, and the rest of any other line. */
 const ASSIGNMENT = new RegExp(
@@ -32,6 +34,15 @@ export function assignments(path: string, bytes: Buffer): Record<string, string>
       name!,
       toUnicode(quoted?.slice(1, -1) ?? withoutComment(line)),
     ]),
+  );
+}
+
+/** Replaces `${NAME}` and `$NAME`, as many loaders do, with the value in the first of `sources` that has one. */
+export function expanded(variables: Variables, sources: readonly Variables[]): Variables {
+  const valueOf = (whole: string, braced?: string, fallback?: string, bare?: string): string =>
+    sources.map((source) => source[(braced ?? bare)!]).find(Boolean) ?? fallback ?? whole;
+  return Object.fromEntries(
+    Object.entries(variables).map(([name, value]) => [name, value?.replace(REFERENCE, valueOf)]),
   );
 }
 

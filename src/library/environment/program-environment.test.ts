@@ -17,7 +17,7 @@ for (const name of ['.git', 'app/prisma', 'empty/.git']) mkdirSync(join(root, na
 after(() => rmSync(root, { recursive: true }));
 
 const environmentOf = (inherited: Record<string, string>, directory = 'empty') =>
-  programEnvironment(COPY, inherited, join(root, directory));
+  programEnvironment(COPY, inherited, { directory: join(root, directory) });
 
 test('the usual variables name the copy, whether or not they were set', () => {
   const expected = { DIRECT_URL: COPY, POSTGRES_URL: COPY, FLYWAY_URL: JDBC, PGDATABASE: 'shop' };
@@ -51,6 +51,27 @@ test("a variable of any name that leads to the platform or the application's ser
   }
   const { SHADOW_DATABASE_URL: shadow } = environmentOf({ SHADOW_DATABASE_URL: 'postgres://a@127.16.0.2/shop' });
   assert.equal(shadow, COPY.replace('shop', 'shop_shadow'));
+});
+
+test("a connection string keeps the application's parameters, but not those of its server", () => {
+  const path = '%20-c%20search_path%3Dapp';
+  for (const [before, expected] of [
+    ['postgres://a@b/c?sslmode=disable&schema=app&password=x&pool_timeout=0', `${COPY}&schema=app&pool_timeout=0`],
+    ['postgres://a@b/c?options=endpoint%3Dep-main+-c+search_path=app', COPY.replace('ep-copy', `ep-copy${path}`)],
+    ['postgres://a:b?c=d@e/f', COPY],
+    ['postgres://a@b/c?channel_binding=require&host=/run&sslrootcert=/ca', COPY],
+    ['jdbc:postgresql://b/c?currentSchema=a,b&user=a&ssl=true', `${JDBC}&currentSchema=a,b`],
+    [
+      "host=b options='-c search_path=app' connect_timeout=5",
+      `${KEYWORDS} options='endpoint=ep-copy -c search_path=app' sslmode=require connect_timeout=5`,
+    ],
+  ] as const) {
+    assert.equal(environmentOf({ DB_URL: before })['DB_URL'], expected);
+    assert.equal(environmentOf({ DB_URL: expected })['DB_URL'], expected);
+  }
+  assert.match(environmentOf({ DB_URL: 'Host=b;Database=c;Search Path=app' })['DB_URL']!, /=require;Search Path=app$/);
+  const inherited = { DATABASE_URL: 'postgresql+asyncpg://a@b/c?schema=app' };
+  assert.equal(environmentOf(inherited)['DATABASE_URL'], `${COPY.replace(':', '+asyncpg:')}&schema=app`);
 });
 
 test('a host is replaced together with its port and login', () => {

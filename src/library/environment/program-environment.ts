@@ -4,7 +4,7 @@
  * files are set too.
  */
 import { StrataError } from '../../base/errors.ts';
-import { parametersOf } from './connection-text.ts';
+import { parametersOf, withParametersOf } from './connection-text.ts';
 import { readEnvFiles, readReplaced } from './env-files.ts';
 import { KEEP, Redirection } from './redirection.ts';
 import type { Variables } from './variable-groups.ts';
@@ -16,15 +16,25 @@ const OTHER_SERVER =
   /^PG(HOSTADDR|SERVICE|SERVICEFILE|SYSCONFDIR|PASSFILE|TARGETSESSIONATTRS|REQUIREPEER|REQUIREAUTH)$/;
 const SSL_MODES = ['disable', 'allow', 'prefer', 'require', 'verify-ca', 'verify-full'];
 
-/** `directory` is where the program starts. `ownNames` are further variables that hold the application's database. */
+export interface ProgramOptions {
+  /** Where the program starts. */
+  readonly directory?: string | undefined;
+  /** Further variables that hold the application's database. */
+  readonly ownNames?: readonly string[];
+  /** False if the caller also connects with `url` itself, and must find what the program creates. */
+  readonly keepsParameters?: boolean;
+}
+
 export function programEnvironment(
   url: string,
   inherited: Variables,
-  directory = process.cwd(),
-  ownNames: readonly string[] = [],
+  { directory = process.cwd(), ownNames = [], keepsParameters = true }: ProgramOptions = {},
 ): Record<string, string | undefined> {
-  const files = readEnvFiles(directory);
-  const redirection = new Redirection(url, [inherited, ...files.values(), ...readReplaced(directory)], ownNames);
+  // A later file overrides an earlier one, and the files of a mode apply only sometimes.
+  const rank = (path: string): number => (/[/\\]\.env(\.local)?$/.test(path) ? 1 : 0);
+  const files = new Map([...readEnvFiles(directory)].sort(([a], [b]) => rank(a) - rank(b)));
+  const sources = [inherited, ...files.values(), ...readReplaced(directory)];
+  const redirection = new Redirection(url, sources, ownNames, keepsParameters);
   const inFiles: Variables = Object.assign({}, ...files.values());
   const fromFiles = [...files].flatMap(([path, variables]) => {
     // No value of PGSERVICE stands for "none", and a service takes precedence over the other libpq variables.
@@ -46,7 +56,7 @@ export function programEnvironment(
     ...Object.fromEntries(fromFiles.filter(([name]) => inherited[name] === undefined)),
     ...redirected,
     ...libpqVariables(url, inherited),
-    DATABASE_URL: url,
+    DATABASE_URL: keepsParameters ? withParametersOf(inherited['DATABASE_URL'] ?? inFiles['DATABASE_URL'], url) : url,
   };
   const key = inherited['STRATA_API_KEY'];
   for (const [name, value] of Object.entries({ ...inFiles, ...inherited })) {

@@ -43,6 +43,13 @@ const OTHER_SERVICE = /^(?!postgres|prisma|jdbc:postgres)(?:[a-z][\w+.:-]*:\/\/|
 /** A shorter password, such as `postgres`, can be the value of an unrelated variable by chance. */
 const DISTINCT_PASSWORD_LENGTH = 12;
 
+interface Found {
+  readonly name: string;
+  readonly place: Place;
+  /** True if the variable is known to name the application's database. */
+  readonly isOriginal: boolean;
+}
+
 export class Redirection {
   readonly #copy: URL;
   readonly #place: Place;
@@ -55,11 +62,13 @@ export class Redirection {
   readonly #names: readonly string[];
   readonly #sources: readonly Variables[];
   readonly #ownNames: readonly string[];
+  readonly #keepsParameters: boolean;
   /** For a file for tests: the redirection of the application's own variables, which tells the databases apart. */
   #application: Redirection | undefined;
 
   /** `sources` are the environment and the env files. `ownNames` are further names of the application's database. */
-  constructor(url: string, sources: readonly Variables[], ownNames: readonly string[] = []) {
+  constructor(url: string, sources: readonly Variables[], ownNames: readonly string[] = [], keepsParameters = true) {
+    this.#keepsParameters = keepsParameters;
     this.#copy = new URL(url);
     this.#place = placesIn(url)[0]!;
     this.#kept = new Set(sources.flatMap((source) => source[KEEP]?.split(/[\s,]+/) ?? []));
@@ -152,20 +161,8 @@ export class Redirection {
     return redirection.of(rest);
   }
 
-  #placesOf(source: Variables): { name: string; place: Place; isOriginal: boolean }[] {
-    return this.#entries(source).flatMap(([name, value]) => {
-      const group = groupOf(source, name, this.#names);
-      if (group === undefined) {
-        return placesIn(value).map((place) => ({
-          name,
-          place,
-          isOriginal: isUsual(name) || this.#ownNames.includes(name),
-        }));
-      }
-      // libpq's variables are often the defaults for a server that has nothing to do with the application.
-      const isOriginal = group.isUsual && group.prefix !== 'PG';
-      return isOriginal || group.isDatabase ? [{ name, place: group.place, isOriginal }] : [];
-    });
+  #placesOf(source: Variables): Found[] {
+    return placesOf(source, this.#names, this.#ownNames).filter(({ name }) => !this.keeps(name));
   }
 
   #isForTests(place: Place): boolean {
@@ -183,14 +180,15 @@ export class Redirection {
 
   #replacementOf(name: string, value: string): string | undefined {
     let isFound = false;
-    const rewritten = rewrite(value, (place) => {
+    const redirect = (place: Place): URL | undefined => {
       if (!isUsual(name) && !this.#isRelated(place)) return undefined;
       isFound = true;
       const url = new URL(this.#copy);
       const database = this.#databaseFor(name, place, isUsual(name));
       if (database !== this.#place.database) url.pathname = `/${encodeURIComponent(database)}`;
       return url;
-    });
+    };
+    const rewritten = rewrite(value, redirect, this.#keepsParameters);
     if (isFound) return rewritten;
     return isAlwaysSet(name) && !OTHER_SERVICE.test(value) ? this.#valueOf(name) : undefined;
   }
@@ -242,6 +240,27 @@ export class Redirection {
     if (!isOwn) return database;
     return /shadow/i.test(name) ? `${own}_shadow` : own;
   }
+}
+
+/** Returns the places of the application's database in `source`. Those of `ownNames` come first. */
+export function originalsOf(source: Variables, ownNames: readonly string[]): Found[] {
+  const kept = source[KEEP]?.split(/[\s,]+/) ?? [];
+  const rank = ({ name }: Found): number => (ownNames.includes(name) ? 0 : 1);
+  return placesOf(source, Object.keys(source), ownNames)
+    .filter(({ name, isOriginal }) => isOriginal && !kept.includes(name))
+    .sort((a, b) => rank(a) - rank(b));
+}
+
+function placesOf(source: Variables, allNames: readonly string[], ownNames: readonly string[]): Found[] {
+  return Object.entries(source).flatMap(([name, value = '']) => {
+    const group = groupOf(source, name, allNames);
+    if (group === undefined) {
+      return placesIn(value).map((place) => ({ name, place, isOriginal: isUsual(name) || ownNames.includes(name) }));
+    }
+    // libpq's variables are often the defaults for a server that has nothing to do with the application.
+    const isOriginal = group.isUsual && group.prefix !== 'PG';
+    return isOriginal || group.isDatabase ? [{ name, place: group.place, isOriginal }] : [];
+  });
 }
 
 function isAlwaysSet(name: string): boolean {

@@ -30,7 +30,7 @@ function pointAt(url: string | undefined): void {
   for (const { name, before, after } of changes) if (process.env[name] === after) set(name, before);
   changes = [];
   if (url === undefined) return;
-  const wanted: Variables = programEnvironment(url, process.env);
+  const wanted: Variables = programEnvironment(url, process.env, { keepsParameters: false });
   changes = Object.keys({ ...process.env, ...wanted })
     .map((name) => ({ name, before: process.env[name], after: wanted[name] }))
     // This process may still call connectStrata.

@@ -150,7 +150,10 @@ describe('a script', { skip: noPsql }, () => {
       const { rows } = await connect('start', (client) => client.query('SELECT m, f, path FROM t, v, path'));
       assert.deepEqual(rows, [{ m: 2, f: 4, path: '' }]);
     }
-    await assert.rejects(run(dumpOf(body.replace('public.twice', 'a.twice'))), /in function f\(integer\).*SET search_path/);
+    await assert.rejects(
+      run(dumpOf(body.replace('public.twice', 'a.twice'))),
+      /in function f\(integer\).*SET search_path/,
+    );
     await assert.rejects(run(dumpOf(body.replace('SELECT twice', 'SELECT missing'))), /CREATE UNIQUE INDEX/);
   });
 

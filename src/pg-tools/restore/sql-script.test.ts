@@ -56,6 +56,7 @@ test('COPY data is read up to its end marker, for any chunk size', async () => {
       ]);
     }
     assert.deepEqual(await read('COPY t FROM stdin;\n1\n\\.', size), ['COPY t FROM stdin < 1\n']);
+    await assert.rejects(read('COPY t FROM stdin; \n1 \n\\. \n', size), /has spaces after/);
     await assert.rejects(
       read('COPY t FROM stdin;\n1\n2', size),
       /is incomplete: unexpected end of file in table data at line 3/,

@@ -3,6 +3,7 @@ import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
+import { parse } from 'yaml';
 import { noGit } from '../../clients/programs.ts';
 import { executable } from '../../harness/cli.ts';
 import { type Developer, logIn } from '../../harness/developer.ts';
@@ -61,25 +62,71 @@ describe('the git hook of strata dev', { skip: noGit }, () => {
     assert(!existsSync(join(bob.directory, HOOK)));
   });
 
-  test("a hook manager's files and other programs are not edited, and the printed line works there", async () => {
+  test('tracked hooks and other programs are not edited, and the printed line works there', async () => {
     using eva = await logIn(platform, 'eva');
     eva.write(HOOK, '#!/usr/bin/env python3\n', 0o755);
     await assert.rejects(eva.strata('dev', '--install-hook'), /not a shell script/);
     assert.equal(eva.read(HOOK), '#!/usr/bin/env python3\n');
-    await eva.git('config', 'core.hooksPath', '.husky');
-    const { stderr } = await eva.strata('dev', '--install-hook').catch((error: { stderr: string }) => error);
-    assert.match(stderr, /core.hooksPath is set/);
-    eva.write('.husky/post-checkout', `#!/bin/sh -e\n${stderr.trimEnd().split('\n').at(-1)}\n`, 0o755);
+    eva.write('hooks/post-checkout', '#!/bin/sh -e\n', 0o755);
+    await eva.commit();
+    await eva.git('config', 'core.hooksPath', 'hooks');
+    const { stdout, stderr } = await eva.strata('dev');
+    assert.match(stdout + stderr, /keep this database[^]*a checkout may not switch the database: .* git tracks it/);
+    eva.write('hooks/post-checkout', `#!/bin/sh -e\n${stderr.trimEnd().split('\n').at(-1)}\n`);
     await eva.git('checkout', '-b', 'feature');
     await pointsTo(eva, 'dev/eva/feature');
-    await eva.git('config', 'core.hooksPath', '.husky/_');
-    assert.match(
-      (await eva.strata('dev', '--install-hook')).stderr,
-      /installed the git hook in .*husky\/post-checkout/,
-    );
-    await eva.git('config', 'core.hooksPath', '.husky');
     await eva.strata('dev', '--remove-hook');
     assert.equal((await eva.git('checkout', '--quiet', 'main')).stderr, '');
+  });
+
+  test("it survives husky's installation, and runs in a worktree in which husky is not installed", async () => {
+    using ina = await logIn(platform, 'ina');
+    /** Has the effect of husky 9. */
+    const installHusky = async (): Promise<void> => {
+      const lines = ['f="${0%/_/*}/${0##*/}"', '[ -f "$f" ] || exit 0', 'i="$XDG_CONFIG_HOME/husky/init.sh"'];
+      ina.write('.husky/_/h', [...lines, '[ ! -f "$i" ] || . "$i"', 'sh -e "$f" "$@"'].join('\n'));
+      ina.write('.husky/_/post-checkout', '#!/usr/bin/env sh\n. "${0%/*}/h"', 0o755);
+      ina.write('.husky/_/.gitignore', '*');
+      await ina.git('config', 'core.hooksPath', '.husky/_');
+    };
+    ina.write('.husky/pre-commit', 'true\n');
+    await ina.commit();
+    await ina.strata('dev', '--install-hook');
+    await installHusky();
+    await ina.git('worktree', 'add', '../second', '-b', 'second');
+    await pointsTo(ina, 'dev/ina/second', '../second/.env');
+    await ina.git('-C', '../second', 'checkout', '-b', 'third');
+    await pointsTo(ina, 'dev/ina/third', '../second/.env');
+    for (const tree of ['.', '../second']) assert.equal((await ina.git('-C', tree, 'status', '-s')).stdout, '');
+
+    ina.write('.husky/post-checkout', 'true\n');
+    await ina.git('add', '--force', '.husky/post-checkout');
+    await ina.strata('dev');
+    await installHusky();
+    await ina.git('checkout', '-b', 'next');
+    await pointsTo(ina, 'dev/ina/next');
+    assert.equal(ina.read('.husky/post-checkout'), 'true\n');
+  });
+
+  test("it survives lefthook's installation, and a hook that copies the env file to a new worktree", async () => {
+    using lea = await logIn(platform, 'lea');
+    lea.write('lefthook.yml', 'post-checkout:\n  commands:\n    copy:\n      run: cp ../*/.env .\n');
+    await lea.commit();
+    const own = '# mine\ncolors: false\n';
+    lea.write('lefthook-local.yml', own);
+    lea.write('.env', 'OTHER=1\n');
+    await lea.strata('dev', '--install-hook');
+    // This is the start of the hook that lefthook 2 generates.
+    const { rc } = parse(lea.read('lefthook-local.yml')) as { rc: string };
+    lea.write(HOOK, `#!/bin/sh\n[ -f ${rc} ] && . ${rc}\ncall_lefthook() { cp "../my shop/.env" .; }\ncall_lefthook\n`);
+    await lea.git('worktree', 'add', '../second', '-b', 'second');
+    await pointsTo(lea, 'dev/lea/second', '../second/.env');
+
+    lea.write('lefthook.yml', `rc: ./rc\n${lea.read('lefthook.yml')}`);
+    await lea.strata('dev');
+    assert.match(lea.read('lefthook-local.yml'), /false\npost-checkout:[^]*strata-post-checkout.* \{1\} \{2\} \{3\}/);
+    await lea.strata('dev', '--remove-hook');
+    assert.equal(lea.read('lefthook-local.yml'), own);
   });
 
   test('git succeeds with a warning while the platform hangs or is down, and the last checkout wins', async () => {

@@ -134,6 +134,46 @@ describe('strata dev', { skip: noGit }, () => {
     assert.match((await pia.strata('dev')).stderr, /DATABASE_URL in this shell still names the previous branch/);
   });
 
+  test("the application's URL keeps its database and parameters, also in a new worktree", async () => {
+    using ivo = await logIn(platform, 'ivo');
+    const query = 'options=-c%20work_mem%3D5MB&application_name=app';
+    ivo.write('.env', `NAME=shop\nDATABASE_URL="postgresql://me:pw@localhost/\${NAME}?sslmode=disable&${query}"\n`);
+    assert.match((await ivo.strata('dev')).stderr, /has no database "shop", so the application gets stratadb/);
+    for (const name of ['shop', 'other']) await ivo.strata('databases', 'create', name, '--branch', 'dev/ivo/main');
+    await dev(ivo);
+    const seen =
+      "SELECT concat_ws(' ', current_database(), current_setting('work_mem'), current_setting('application_name'))";
+    assert.equal(await platform.psql(seen, ivo.url()), 'shop 5MB app');
+    await ivo.git('worktree', 'add', '--force', '../second', 'main');
+    ivo.directory = join(ivo.home, 'second');
+    await dev(ivo);
+    assert.equal(ivo.read('.env'), ivo.read('../my shop/.env'));
+    ivo.write('.env', 'DATABASE_URL=postgresql://localhost/unknown\n');
+    await assert.rejects(ivo.strata('dev'), /has no database "unknown", but .*: name one in --database/);
+    await dev(ivo, '--database', 'other');
+    await dev(ivo);
+    assert.equal(new URL(ivo.url()).pathname, '/other');
+  });
+
+  test('tests get the database of .env.test in every variable, and never the development data', async () => {
+    using max = await logIn(platform, 'max');
+    const server = 'postgresql://app@db.example.com';
+    max.write('.env', `DATABASE_URL=${server}/stratadb\nDIRECT_URL=${server}/stratadb\n`);
+    max.write('.env.test', `DATABASE_URL=${server}/shop_test\n`);
+    const program = ['--', 'sh', '-c', 'printenv DATABASE_URL DIRECT_URL POSTGRES_URL PGDATABASE'];
+    const databases = async (...args: string[]) => [
+      ...new Set(
+        (await max.strata('dev', ...args)).stdout
+          .trim()
+          .replace(/^.*\/|\?.*/gm, '')
+          .split('\n'),
+      ),
+    ];
+    assert.deepEqual(await databases(...program, 'test'), ['shop_test']);
+    assert.deepEqual(await databases('--mode', 'development', ...program), ['stratadb']);
+    await assert.rejects(databases(...program), /has its own DATABASE_URL: add --mode test/);
+  });
+
   test('the env file keeps its other bytes, becomes private, and its old value is saved', async () => {
     using tom = await logIn(platform, 'tom');
     const content = (url: string) =>
