@@ -89,7 +89,8 @@ export class Developer {
   }
 
   [Symbol.dispose](): void {
-    rmSync(this.home, { recursive: true, force: true });
+    // The git hook can still be writing in the background.
+    rmSync(this.home, { recursive: true, force: true, maxRetries: 10 });
   }
 }
 

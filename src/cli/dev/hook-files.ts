@@ -18,7 +18,9 @@ const FIND = `s="$(git rev-parse --git-common-dir)/${SCRIPT}"`;
 /** The line for any place that gets the hook's arguments. It is the same on every machine, so it can be committed. */
 export const CALL = `(${FIND}; [ ! -f "$s" ] || sh "$s" "$@") # strata dev`;
 /** The line for the file that git runs. With it, the script runs the rest of that file. */
-const WRAP = `${FIND}; [ "\${${RUNNING}-}" = "\${1-}\${2-}" ] || [ ! -f "$s" ] || exec sh "$s" ${AROUND} "$0" "$@" # strata dev`;
+const WRAP =
+  `${FIND}; [ "\${${RUNNING}-}" = "\${1-}\${2-}" ] || ` +
+  `[ ! -f "$s" ] || exec sh "$s" ${AROUND} "$0" "$@" # strata dev`;
 const NEW_HOOK = '#!/bin/sh\n';
 const IGNORED_HOOK = `${NEW_HOOK}# Git ignores this file. To commit it, use "git add --force".\n`;
 const SHELL_START = /^#!.*\b(?:ba|da|k|z)?sh\b.*(\r?\n)/;

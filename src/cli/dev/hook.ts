@@ -1,6 +1,6 @@
 /**
- * The git hook that runs `strata dev` after a checkout. It has two parts: a script in the git directory, and a line that
- * calls the script (hook-files.ts).
+ * The git hook that runs `strata dev` after a checkout. It has two parts: a script in the git directory, and a line
+ * that calls the script (hook-files.ts).
  */
 import { existsSync, readFileSync, rmSync } from 'node:fs';
 import { join, relative, sep } from 'node:path';

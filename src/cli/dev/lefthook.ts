@@ -1,5 +1,5 @@
 /**
- * Keeps the hook of `strata dev` in the hooks that lefthook generates, through lefthook's untracked local configuration.
+ * Keeps the hook of `strata dev` in the hooks that lefthook generates, through its untracked local configuration.
  *
  * Lefthook writes its option `rc` into each hook, and all worktrees share those, so that option also reaches a new
  * worktree. If the repository has its own `rc`, a command is added instead. Only this worktree then has it.

@@ -9,8 +9,10 @@ import type { EnvPlan } from './env-plan.ts';
 
 export type Mode = 'development' | 'test';
 
-const TEST_WORD =
-  /^(?:tests?|testing|r?spec|e2e|integration|coverage|(?:vi|py|unit)test|jest|mocha|ava|cypress|playwright|phpunit|pest|tox)$/;
+const TEST_WORD = new RegExp(
+  '^(?:tests?|testing|r?spec|e2e|integration|coverage|' +
+    '(?:vi|py|unit)test|jest|mocha|ava|cypress|playwright|phpunit|pest|tox)$',
+);
 const DEVELOPMENT_WORD = /^(?:dev|develop|development|start|serve|server|runserver|studio|console|migrate|psql)$/;
 const MODE_VARIABLES = ['NODE_ENV', 'APP_ENV', 'RAILS_ENV', 'MIX_ENV'];
 

@@ -23,7 +23,8 @@ const COPY_FROM_STDIN = /^COPY\b[^]*?\bFROM\s+STDIN\b/i;
 const STANDARD_STRINGS = /^SET\s+(?:SESSION\s+)?standard_conforming_strings\s*(?:=|TO)\s*'?(\w+)/i;
 const OFF = /^(?:off?|f|false|n|no|0)$/i;
 /** The statements that can have the text of a dump in a literal or a comment, unlike the messages of a program. */
-const SQL_START = /^(?:ALTER|CALL|COMMENT|COPY|CREATE|DELETE|DO|EXECUTE|INSERT|MERGE|SECURITY|SELECT|SET|UPDATE|WITH)\b/i;
+const SQL_START =
+  /^(?:ALTER|CALL|COMMENT|COPY|CREATE|DELETE|DO|EXECUTE|INSERT|MERGE|SECURITY|SELECT|SET|UPDATE|WITH)\b/i;
 /** Meta-commands that affect only psql's own output, and are ignored. */
 const HARMLESS_COMMANDS = new RegExp(
   '^(?:(?:un)?restrict|q?echo|warn|pset|timing|[xatfHCT]|html|errverbose|conninfo|p|print|' +
@@ -200,7 +201,8 @@ class ScriptReader {
       script.drop(end.at + end.markLength);
       this.#isCopying = end.markLength === 0;
       if (this.#isCopying && script.isWhole) {
-        if (this.#hasPaddedMark) throw new CliError('the dump has spaces after "\\.": remove those at the ends of lines');
+        if (this.#hasPaddedMark)
+          throw new CliError('the dump has spaces after "\\.": remove those at the ends of lines');
         throw new CliError(`the dump is incomplete: unexpected end of file in table data at line ${script.line}`);
       }
       if (this.#isCopying) await script.more();
