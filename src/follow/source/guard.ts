@@ -14,6 +14,7 @@ import { StrataError } from '../../base/errors.ts';
 import { connectionOf } from '../../pg-tools/raw-query.ts';
 import { connectToSource } from './connect.ts';
 import { type Backends, REST, SILENCE_MS_MAX, watchdogStatement, watchQuery } from './guard-sql.ts';
+import { SERVER_INSTANCE } from './source-objects.ts';
 
 export const LOCK_TIMEOUT_MS = 80;
 export const GUARDED_SETTINGS = `SET lock_timeout = ${LOCK_TIMEOUT_MS};
@@ -245,7 +246,7 @@ export class SourceGuard {
 
 async function identify(client: Client): Promise<Backend> {
   const { rows } = await client.query<Omit<Backend, 'client'>>(
-    `SELECT pg_backend_pid() AS pid, extract(epoch FROM pg_postmaster_start_time())::text AS server,
+    `SELECT pg_backend_pid() AS pid, ${SERVER_INSTANCE}::text AS server,
        current_setting('track_activities')::bool AND EXISTS (SELECT FROM pg_language
          WHERE lanname = 'plpgsql' AND has_language_privilege(oid, 'USAGE')) AS "canRunWatchdog"`,
   );

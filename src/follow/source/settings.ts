@@ -20,7 +20,7 @@ export interface SourceSettings {
 
 const OF_DATABASE = 'setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))';
 /** An expression that changes whenever the settings may have changed. */
-export const SETTINGS_VERSION = `concat(extract(epoch FROM pg_conf_load_time()), ARRAY(
+export const SETTINGS_VERSION = `concat(extract(epoch FROM pg_conf_load_time())::numeric, ARRAY(
   SELECT xmin::text FROM pg_db_role_setting WHERE ${OF_DATABASE} ORDER BY setrole, setdatabase))`;
 /** The select list for the name and the value of `config`, an element of `setconfig`. */
 export const CONFIG_PARTS = `lower(split_part(config, '=', 1)) AS name,

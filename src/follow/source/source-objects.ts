@@ -34,6 +34,9 @@ export interface ListedSlot {
   readonly isActive: boolean;
 }
 
+/** In Postgres 13, `extract` returns a float, whose text would depend on the session's `extra_float_digits`. */
+export const SERVER_INSTANCE = 'extract(epoch FROM pg_postmaster_start_time())::numeric';
+
 const IN_USE = '55006';
 const NO_OBJECT = '42704';
 const NO_PRIVILEGE = '42501';
@@ -89,7 +92,7 @@ export async function identifyServer(client: Client): Promise<ServerIdentity> {
   return {
     system: await ifAllowed('SELECT system_identifier FROM pg_control_system()'),
     timeline: isStandby ? undefined : await ifAllowed(`left(pg_walfile_name('1/1'), 8)`),
-    instance: await text('extract(epoch FROM pg_postmaster_start_time())'),
+    instance: await text(SERVER_INSTANCE),
     isStandby,
   };
 }

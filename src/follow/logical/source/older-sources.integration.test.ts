@@ -21,7 +21,7 @@ const SETUP = `CREATE TABLE secrets (id int PRIMARY KEY); CREATE TABLE log (line
 for (const version of OLDER_VERSIONS) {
   const options = (version === 13 ? scaled : slow)(noOlderPostgres(version));
   test(`Postgres ${version} is checked, followed with an exclusion, and cut over`, options, async () => {
-    await using pair = await EnginePair.create({ version });
+    await using pair = await EnginePair.create({ version, settings: { extra_float_digits: '-3' } });
     await using followed = await pair.database('older', SETUP);
     const request = {
       ...{ source: readSourceConnection(pair.source.url('older')), slot: { name: followed.slot, ownerEpoch: 0 } },
