@@ -217,7 +217,7 @@ for (const [name, args] of Object.entries({
         const stopped = platform.descendants().filter(({ command }) => /safekeeper [12]$/.test(command));
         for (const { pid } of stopped) process.kill(pid, 'SIGSTOP');
         const before = await arrived();
-        await platform.psql(`SET synchronous_commit = local; INSERT INTO feed (body) VALUES ('for nobody')`);
+        await platform.psql(`SET synchronous_commit = off; INSERT INTO feed (body) VALUES ('for nobody')`);
         await sleep(1_000);
         assert.equal(await arrived(), before);
         await platform.killEverything();

@@ -51,7 +51,13 @@ describe("a cancel request cannot end a commit's wait for the quorum", () => {
         await observer.query('CREATE TABLE t (n int)');
         await observer.query("BEGIN; INSERT INTO t VALUES (1); PREPARE TRANSACTION 'first'");
         await observer.query("BEGIN; INSERT INTO t VALUES (0); PREPARE TRANSACTION 'second'");
+        await observer.query("BEGIN; PREPARE TRANSACTION 'local'");
+        // This level waits too, because a crash loses the compute's own WAL.
+        const local = 'SET synchronous_commit = local';
         const cancelled = [
+          await session(local, 'INSERT INTO t VALUES (7)'),
+          await session(local, "COMMIT PREPARED 'local'"),
+          await session(local, 'BEGIN', 'INSERT INTO t VALUES (8)', "PREPARE TRANSACTION 'fourth'"),
           await session("COMMIT PREPARED 'first'"),
           await session("ROLLBACK PREPARED 'second'"),
           await session('BEGIN', 'INSERT INTO t VALUES (2)', "PREPARE TRANSACTION 'third'"),
@@ -97,6 +103,8 @@ describe("a cancel request cannot end a commit's wait for the quorum", () => {
         assert.match(terminated.result!, /terminated/, 'a terminated session does not say that it has committed');
         for (const { client } of [...cancelled, timedOut]) await client.query('SELECT pg_sleep(0.03)');
         await observer.query("COMMIT PREPARED 'third'");
+        const shown = await cancelled[0]!.client.query('SHOW synchronous_commit');
+        assert.deepEqual(shown.rows, [{ synchronous_commit: 'local' }]);
         const { rows } = await observer.query<{ n: number }>('SELECT n FROM t WHERE n < 6 ORDER BY n');
         assert.deepEqual(rows, [{ n: 1 }, { n: 2 }, { n: 3 }, { n: 4 }, { n: 5 }]);
         for (const { client } of all) await client.end().catch(() => {});

@@ -769,6 +769,7 @@ __attribute__((constructor)) static void load(void)
 	flush_load();
 	stamps_hook();
 	lease_load();
+	local_commit_load();
 	memory_limit_load();
 	role_load();
 	prefetch_load();

@@ -45,6 +45,10 @@ void flush_renamed(const char *from, const char *to);
 /* Call when a descriptor number is closed or reused for another file. */
 void flush_forget(int fd);
 
+/* --- local-commit.c --- */
+
+void local_commit_load(void);
+
 /* --- lease.c --- */
 
 void lease_load(void);

@@ -79,6 +79,7 @@
 #include "replication/message.h"
 #include "replication/origin.h"
 #include "replication/slot.h"
+#include "replication/syncrep.h"
 #include "replication/walsender.h"
 #include "replication/walsender_private.h"
 #include "storage/buf_internals.h"
