@@ -260,9 +260,29 @@ test('a write that cannot be forwarded fails its transaction even if a handler c
     assert.equal((await client.query('COMMIT')).command, 'ROLLBACK');
     const late = 'SELECT n, CASE WHEN n = 20000 THEN mark() END FROM generate_series(1, 20000) AS n';
     await assert.rejects(client.query(late), refused);
-    await client.query('SELECT pg_advisory_lock(1)');
+    await client.query('PREPARE pinning AS SELECT 1');
     await assert.rejects(client.query('SELECT mark()'), { ...refused, hint: /pinned/ });
     assert.equal(await run(client, [`SELECT attempt('SELECT pg_sleep(0.01)')`]), 'done', 'no cancel is left over');
+  });
+});
+
+test('an advisory lock on a forwarding replica excludes the sessions of the primary, or fails', async () => {
+  const isFree = async () => (await platform.psql('SELECT pg_try_advisory_xact_lock(7)')) === 't';
+  await withClient(async (client) => {
+    for (const [take, release] of [
+      [['SELECT pg_advisory_lock(7)'], 'SELECT pg_advisory_unlock(7)'],
+      [[`SELECT attempt('SELECT pg_try_advisory_lock_shared(7)')`], 'SELECT pg_advisory_unlock_all()'],
+      [['BEGIN', 'SELECT pg_advisory_xact_lock(7)'], 'COMMIT'],
+      [['BEGIN READ ONLY', 'SELECT pg_try_advisory_xact_lock(7)'], 'ROLLBACK'],
+    ] as const) {
+      for (const statement of take) await client.query(statement);
+      assert.equal(await isFree(), false, take.join());
+      await client.query(release);
+      assert.equal(await isFree(), true, release);
+      assert.equal(await run(client, ['SELECT pg_is_in_recovery()::text']), 'true');
+    }
+    await client.query(`BEGIN; ${MARKS}`);
+    await assert.rejects(client.query('SELECT pg_advisory_xact_lock(7)'), { code: '25006', hint: /BEGIN READ WRITE/ });
   });
 });
 

@@ -165,7 +165,6 @@ describe("a read-only endpoint forwards its pooled clients' writes to the primar
     await session.query('DROP TABLE own');
     await session.query('SELECT 1');
     assert(await isReader(session));
-    await session.query('SELECT pg_advisory_lock(1)');
     await session.query('PREPARE adding AS INSERT INTO notes VALUES (401)');
     await assert.rejects(session.query('EXECUTE adding'), {
       message: READ_FIRST,

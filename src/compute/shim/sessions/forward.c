@@ -5,7 +5,7 @@
  *
  * A *refusal* is an error that only a standby raises. The statement then belongs on the primary, so no exception
  * handler may recover from the error. The shim cancels each handler that catches it, until the error reaches the
- * client.
+ * client. The shim also refuses advisory locks, which would exclude no session of the primary.
  *
  * A transaction is *movable* while it has done nothing but set its characteristics, settings and savepoints. The pool
  * can then restart it on the primary, by replaying the statements that Postgres has executed.
@@ -32,13 +32,18 @@
 /* The startup parameter with which the pool enables write forwarding for a backend. */
 #define FORWARDS "strata.pool_forwards"
 #define STATEMENTS_BYTES_MAX (16 * 1024)
+#define LOCK_FUNCTIONS_MAX 32
 
 static const char *const isolation_levels[] = {"READ UNCOMMITTED", "READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"};
 
 static bool is_forwarding, is_standby;
 static ProcessUtility_hook_type next_utility;
 static void (*next_executor)(void *query, int flags);
+static object_access_hook_type next_access;
 static GucBoolCheckHook check_read_only;
+/* The functions that take an advisory lock. */
+static Oid lock_functions[LOCK_FUNCTIONS_MAX];
+static int lock_function_count;
 static struct {
 	int begin, start, commit, rollback, savepoint, release, set, reset, set_constraints, show;
 } tags;
@@ -215,6 +220,31 @@ static void on_executor(void *query, int flags)
 	next_executor(query, flags);
 }
 
+/* Postgres calls this when it prepares an expression, so the refusal normally precedes the statement's first row. */
+static void on_access(int access, Oid catalog, Oid object, int part, void *argument)
+{
+	if (next_access != NULL)
+		next_access(access, catalog, object, part, argument);
+	for (int i = 0; access == OAT_FUNCTION_EXECUTE && i < lock_function_count; i++) {
+		if (lock_functions[i] != object)
+			continue;
+		expects_refusal = true;
+		raise_error(ERROR, ERRCODE_READ_ONLY_SQL_TRANSACTION,
+		            "cannot take an advisory lock on a read replica that forwards writes");
+	}
+}
+
+static void watch_advisory_locks(void)
+{
+	for (int i = 0; i < fmgr_nbuiltins && lock_function_count < LOCK_FUNCTIONS_MAX; i++) {
+		const char *name = fmgr_builtins[i].funcName;
+		if (strstr(name, "_advisory_") != NULL && strstr(name, "_unlock") == NULL)
+			lock_functions[lock_function_count++] = fmgr_builtins[i].foid;
+	}
+	next_access = object_access_hook;
+	object_access_hook = on_access;
+}
+
 static void prepare_chain(void)
 {
 	/*
@@ -384,6 +414,7 @@ void forward_open(void)
 	next_executor = ExecutorStart_hook != NULL ? ExecutorStart_hook : standard_ExecutorStart;
 	ExecutorStart_hook = on_executor;
 	check_read_only = settings_replace_check("transaction_read_only", on_read_only);
+	watch_advisory_locks();
 	RegisterXactCallback(on_transaction, NULL);
 	RegisterSubXactCallback(on_subtransaction, NULL);
 	forward_before_message('Z', "I");
