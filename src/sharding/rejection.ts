@@ -29,6 +29,9 @@ export const REJECTIONS = {
   'ST-S017': 'Add an equality condition on the shard key, or remove what the message names.',
   'ST-S018': 'Use the UTF8 client encoding, and the default values of the settings that the message names.',
   'ST-S019': "Let the sequence fill the ID, or add the shard key to the table's unique indexes.",
+  'ST-S020': 'Use one key and no unsharded table, or use REPEATABLE READ and lock the rows on which the writes depend.',
+  'ST-S021':
+    'Use the primary, or SET strata.consistent_reads = off to accept results that have only a part of a transaction.',
 } as const;
 
 export type RejectionCode = keyof typeof REJECTIONS;

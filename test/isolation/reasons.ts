@@ -4,7 +4,7 @@ import type { Result } from './comparison.ts';
 
 const IN_TURN = 'DDL, strong table locks and writes to reference tables run one transaction at a time';
 const OUTDATED = 'such a transaction fails with 40001 if another has committed since its snapshot';
-const WITHIN_SHARD = 'SERIALIZABLE applies within each shard';
+const WITHIN_SHARD = 'a SERIALIZABLE transaction that writes can use only one key';
 const AFTER_DDL = 'a statement that waits for DDL can act as if it had begun afterwards, or fail with 40001';
 const HOME_ONLY = 'system views show the home shard';
 
@@ -22,7 +22,7 @@ const REVIEWED: readonly (readonly [RegExp, string])[] = [
 ];
 
 export function reasonOf(specification: string, mode: Mode, result: Result): string | undefined {
-  const { differences = [], whenDelayed, shardCount = 0 } = result;
+  const { differences = [], whenDelayed } = result;
   const first = differences[0]!;
   if (differences.some(({ actual }) => /does not end|the copies differ/.test(actual))) return undefined;
   const inTurn = differences.filter(({ sql }) => TAKES_TURN.test(sql) || (mode === 'reference' && WRITES.test(sql)));
@@ -31,7 +31,6 @@ export function reasonOf(specification: string, mode: Mode, result: Result): str
   if (first.actual.startsWith('waits, ERROR 40001 could not route the statement')) return AFTER_DDL;
   if (inTurn.some(({ actual }) => actual.includes('40001 could not serialize access due to concurrent update')))
     return OUTDATED;
-  if (mode === 'sharded' && shardCount > 1 && (first.expected + first.actual).includes('read/write dependencies'))
-    return WITHIN_SHARD;
+  if (first.actual.includes('ST-S020')) return WITHIN_SHARD;
   return REVIEWED.find(([pattern]) => pattern.test(`${specification} ${mode} ${first.step}`))?.[1];
 }

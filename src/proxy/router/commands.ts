@@ -65,6 +65,7 @@ export interface Settings {
   readonly scatter: boolean;
   readonly multiShard: boolean;
   readonly consistentReads: boolean;
+  readonly isRepeatableByDefault: boolean;
   /**
    * True if the session's DateStyle, extra_float_digits and encoding let values be printed as text and parsed back
    * without loss.
@@ -87,7 +88,7 @@ const BACKSLASH = 0x5c;
 const READ_SETTINGS = `SELECT pg_catalog.json_build_array(pg_catalog.current_schemas(true), current_user,
   pg_catalog.current_setting('strata.scatter', true), pg_catalog.current_setting('strata.multi_shard', true),
   pg_catalog.current_setting('strata.consistent_reads', true), pg_catalog.current_setting('DateStyle'),
-  pg_catalog.current_setting('extra_float_digits'))`;
+  pg_catalog.current_setting('extra_float_digits'), pg_catalog.current_setting('default_transaction_isolation'))`;
 
 /** Caches the routing decision of each prepared statement, which avoids a lookup by SQL text. */
 const prepared = new WeakMap<Statement, Judged>();
@@ -225,7 +226,7 @@ export class Commands {
     const state = localSettings ?? this.#shards.state.settings;
     const known = this.#known.get(localSettings !== undefined);
     if (known?.state === state && known.schemaId === schema.id) return known.settings;
-    const [searchPath, role, scatter, multiShard, consistentReads, dateStyle, digits] = await this.#session.ask(
+    const [searchPath, role, scatter, multiShard, consistentReads, dateStyle, digits, level] = await this.#session.ask(
       (link) => selectJson<[string[], string, ...(string | null)[]]>(link, READ_SETTINGS),
     );
     const settings = {
@@ -233,11 +234,17 @@ export class Commands {
       role,
       scatter: booleanOf(scatter ?? '') === true,
       multiShard: booleanOf(multiShard ?? '') === true,
-      consistentReads: booleanOf(consistentReads ?? '') === true,
+      consistentReads: !consistentReads || booleanOf(consistentReads) !== false,
+      isRepeatableByDefault: level === 'repeatable read',
       hasExactText: dateStyle!.startsWith('ISO') && Number(digits) > 0 && this.isUtf8,
     };
     this.#known.set(localSettings !== undefined, { state, schemaId: schema.id, settings });
     return settings;
+  }
+
+  /** The session's settings when they were last needed, which can be outdated. */
+  get lastSettings(): Settings | undefined {
+    return this.#known.get(false)?.settings;
   }
 
   get isUtf8(): boolean {

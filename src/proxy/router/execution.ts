@@ -28,6 +28,7 @@ import { runProcedure } from './procedures.ts';
 import type { Responses } from './responses.ts';
 import { countRoute } from './router-metrics.ts';
 import type { RoutingSchema } from './routing-schema.ts';
+import { useOf } from './scatter/data-use.ts';
 import { refresh } from './scatter/refresh.ts';
 import type { ResultPortal } from './scatter/results.ts';
 import { type Host, ScatterRun } from './scatter/run.ts';
@@ -67,8 +68,8 @@ export class Execution implements Session {
     this.#shards = shards;
     this.#input = input;
     this.#out = out;
-    this.#snapshots = new Snapshots(shards);
     this.commands = new Commands(shards, statements, this);
+    this.#snapshots = new Snapshots(shards, this.commands);
     this.relay = new LockRelay({
       shards,
       out,
@@ -365,7 +366,7 @@ export class Execution implements Session {
     const { home } = this.#shards;
     if (this.#snapshots.needsBegin(transaction, verdict)) {
       this.command = undefined;
-      await this.#snapshots.begin(transaction, schema.id);
+      await this.#snapshots.begin(transaction, verdict, schema.id);
       this.command = command;
     }
     if (verdict.route === 'shard' && key !== undefined) {
@@ -395,10 +396,8 @@ export class Execution implements Session {
       this.command = command;
       return this.#place(transaction, step, command);
     }
+    await this.#admit(transaction, command);
     if (verdict.route === 'shard' && key !== undefined) return this.#snapshots.joinKey(transaction, key, schema.id);
-    if (verdict.route === 'scatter' && !verdict.plan.writes && !transaction.hasSnapshot) {
-      if ((await this.commands.settings()).consistentReads) await this.#snapshots.beginRead(transaction, schema.id);
-    }
     if ('deallocates' in verdict && home.server !== undefined) return transaction.join(home, schema.id);
     if (closesAll(verdict)) for (const link of this.#portals.cursorLinks) await transaction.join(link, schema.id);
     if (verdict.route === 'any' || verdict.route === 'session' || verdict.route === 'shard') {
@@ -410,6 +409,15 @@ export class Execution implements Session {
     transaction.keep(await transaction.join(home, schema.id));
     if (verdict.route === 'home') await this.#snapshots.checkHome(transaction);
     return home;
+  }
+
+  /** Throws if the statement would break the transaction's isolation level. */
+  async #admit(transaction: Transaction, command: Command): Promise<void> {
+    const use = useOf(command.verdict, command.key);
+    if (command.verdict.route === 'session' || !this.#snapshots.needsAdmission(use)) return;
+    this.command = undefined;
+    await this.#snapshots.admit(transaction, use, command.schema.id);
+    this.command = command;
   }
 
   async #allowKey(transaction: Transaction, key: string): Promise<void> {
@@ -550,6 +558,7 @@ export class Execution implements Session {
         if (command.schema.id !== this.schema.id)
           throw new SessionError('40001', 'could not route the statement because of a concurrent schema change');
         command.key = key;
+        await this.#admit(transaction, command);
         return (command.keyLink = await this.#snapshots.joinKey(transaction, key, command.schema.id));
       },
     };

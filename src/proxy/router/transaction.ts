@@ -26,6 +26,7 @@ const RESTART = ownStatement('ROLLBACK AND CHAIN');
 const FAIL = encodeDescribe('strata: the statement has failed in the router or on another shard');
 const REPEATED_BYTES_MAX = 1024 * 1024;
 const STATEMENT_COST_BYTES = 100;
+const MODE_WORDS = /repeatable|serializable|only/gi;
 
 export class Transaction {
   isExplicit = false;
@@ -39,6 +40,8 @@ export class Transaction {
   hasLockedTable = false;
   /** True if all shards have taken their snapshots at one consistent point. */
   hasSnapshot = false;
+  /** The words of MODE_WORDS in the transaction's BEGIN and SET statements. They are only a hint. */
+  readonly modes = new Set<string>();
   /** An object that is replaced whenever the transaction may have changed the session's settings. */
   settings: object | undefined;
   /** The size of the rows that the router has buffered for the transaction's portals. */
@@ -85,6 +88,7 @@ export class Transaction {
   begin(query: Buffer, link?: Link): void {
     this.isExplicit = true;
     this.#begin = query;
+    this.#noteModes(query);
     if (link !== undefined) this.#members.add(link);
   }
 
@@ -167,17 +171,18 @@ export class Transaction {
       STATEMENT_COST_BYTES;
     if (this.#repeatedBytes > REPEATED_BYTES_MAX) this.#repeated = undefined;
     this.#repeated?.push(statement);
+    this.#noteModes(statement.definition);
     this.settings = {};
     await onEach(this.others(link), (other) => run(other, statement));
   }
 
   /**
    * Restarts the transaction on one shard, so that it takes a new snapshot. `hasState` must be false. The shard's
-   * buckets cannot move meanwhile. `first` runs before the transaction's settings and savepoints are replayed.
+   * buckets cannot move meanwhile.
    */
-  async restartAt(link: Link, first: OwnStatement | undefined): Promise<void> {
+  async restartAt(link: Link): Promise<void> {
     await this.rollBackAt(link);
-    for (const statement of [...(first ? [first] : []), ...this.#repeated!]) await run(link, statement);
+    for (const statement of this.#repeated!) await run(link, statement);
   }
 
   /** Does the first half of `restartAt`, which runs none of the client's queries. */
@@ -233,6 +238,10 @@ export class Transaction {
 
   others(link: Link | undefined): Link[] {
     return this.members.filter((other) => other !== link);
+  }
+
+  #noteModes(text: Buffer): void {
+    for (const word of text.toString('latin1').match(MODE_WORDS) ?? []) this.modes.add(word.toLowerCase());
   }
 
   /** Asks a shard to accept the transaction. Returns false if the shard does not serve the requested buckets. */

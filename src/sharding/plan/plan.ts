@@ -50,7 +50,7 @@ export type Plan = {
      * The statement runs on the home shard, because it uses unsharded tables, system catalogs or the state of one
      * server.
      */
-    | { readonly route: 'home'; readonly writes: boolean }
+    | { readonly route: 'home'; readonly writes: boolean; readonly usesTables?: true }
     /** The statement writes a reference table, so the table's copy on every shard must be changed. */
     | ReferencePlan
     /** The statement is a COPY FROM into a sharded table. Each row goes to the shard of its key. */
@@ -133,7 +133,9 @@ function routeOf(usage: Usage, statement: Node): Plan {
     if (writtenReference !== undefined) return planReferenceWrite(usage);
     // Send a statement that locks rows to the home shard. Two sessions that locked the same row in different shards'
     // copies of a reference table would not block each other.
-    if (home !== undefined || locksRows) return { route: 'home', writes: usage.writes };
+    const usesTables = home !== undefined && usage.usesUserTables;
+    if (home !== undefined || locksRows)
+      return { route: 'home', writes: usage.writes, ...(usesTables && { usesTables }) };
     return { route: 'any', ...(usage.usesUserTables && { readsTables: true }) };
   }
   if (home !== undefined) {

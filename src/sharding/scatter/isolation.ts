@@ -14,10 +14,10 @@ export function snapshotKindOf(statement: Node, analysis: Analysis, steps: reado
   if (readsNoShardedTable) return least;
   if (writes && (home !== undefined || steps.filter(isOnShards).length > 1)) return 'required';
   // With SKIP LOCKED, one Postgres gives no consistent view either.
-  const waits = nodesOf(statement).some(
-    (node) => 'LockingClause' in node && node.LockingClause.waitPolicy !== 'LockWaitSkip',
-  );
-  return (writes || waits) && !namesOneRow(statement, analysis) ? 'consistent' : least;
+  const locks = nodesOf(statement).flatMap((node) => ('LockingClause' in node ? node.LockingClause : []));
+  const waits = locks.some(({ waitPolicy }) => waitPolicy !== 'LockWaitSkip');
+  if (writes || waits) return namesOneRow(statement, analysis) ? least : 'consistent';
+  return locks.length > 0 || namesOneRow(statement, analysis) ? least : 'read';
 }
 
 /** Returns true if the statement names one row by its primary key, and uses only rows with that row's shard key. */

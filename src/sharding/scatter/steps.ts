@@ -20,10 +20,11 @@ import { parsed } from './values.ts';
  * The snapshot that all steps of a statement share on each shard.
  *
  * - `per-shard`: the snapshots of the shards are independent.
+ * - `read`: like `consistent`, unless `strata.consistent_reads` is off.
  * - `consistent`: they are consistent with each other, unless the transaction has already fixed its snapshots.
  * - `required`: they are consistent, or the statement fails. What it writes on one shard depends on other shards.
  */
-export type SnapshotKind = 'per-shard' | 'consistent' | 'required';
+export type SnapshotKind = 'per-shard' | 'read' | 'consistent' | 'required';
 
 export interface ScatterPlan {
   readonly steps: readonly Step[];

@@ -130,6 +130,9 @@ describe('the features of a branch on two shards', slow(), () => {
     await cli('endpoints', 'update', id, 'strata.forward_writes=on');
     const replica = await cli('connection-string', id, '--database', 'stratadb');
     assert.equal(await platform.psql('SELECT n FROM lines WHERE k = 1 AND n = 1', replica), '1');
+    const all = `${ANY_KEYS}; SELECT count(*) > 0 FROM lines`;
+    await assert.rejects(platform.psql(all, replica), /ST-S021/);
+    assert.equal(await platform.psql(`SET strata.consistent_reads = off; ${all}`, replica), 't');
     const refusal = { message: /: write forwarding is not available for a sharded database$/, hint: /of the primary/ };
     for (const text of [
       'DELETE FROM lines WHERE k = 1',

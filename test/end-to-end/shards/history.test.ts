@@ -69,9 +69,7 @@ describe('the history of a sharded branch', slow(), () => {
     const uri = await uriAt('first', times.twoShards);
     const write = twins.platform.psql('UPDATE orders SET total = 0 WHERE tenant_id = 1', uri);
     await assert.rejects(write, /read-only/);
-    await twins.same(async (project) =>
-      twins.platform.psql(`SET strata.consistent_reads = on; ${CONTENTS}`, await uriAt(project, times.twoShards)),
-    );
+    await twins.same(async (project) => twins.platform.psql(CONTENTS, await uriAt(project, times.twoShards)));
     const { endpoints } = await twins.api<{ endpoints: { type: string }[] }>('GET', `${twins.path('first')}/endpoints`);
     assert.deepEqual([...new Set(endpoints.map(({ type }) => type))], ['read_write']);
     await assert.rejects(twins.platform.psql('SELECT', await uriAt('first', '0/1A00000')), /an LSN describes only one/);

@@ -419,6 +419,7 @@ describe('the snapshots of statements with several steps, and the values between
   test('at REPEATABLE READ, a transaction with one key never sees two versions of a reference table', async () => {
     await using client = await connect();
     await using other = await connect();
+    await client.query('RESET ALL');
     const withKey = 'SELECT FROM blobs, copies WHERE blobs.k = 1';
     const attempt = async (first: string, change: string, last = withKey): Promise<void> => {
       await client.query(`BEGIN ISOLATION LEVEL REPEATABLE READ; ${first}`);
@@ -467,6 +468,7 @@ describe('the snapshots of statements with several steps, and the values between
   test('at REPEATABLE READ, a write fails if it would combine snapshots of different times, and its retry works', async () => {
     await using client = await connect();
     await using other = await connect();
+    await client.query('SET strata.consistent_reads = off');
     const attempt = async (): Promise<unknown> => {
       await other.query(RESET);
       await client.query('BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM links WHERE k = 1');

@@ -118,7 +118,7 @@ for (const [name, work] of Object.entries(WORKS)) {
 
 test('a consistent read that waits for a slow two-phase commit does not block other commits', async () => {
   const [reader, writer] = [await shop.connect(), await shop.connect()];
-  await reader.query('SET strata.scatter = on; SET strata.consistent_reads = on');
+  await reader.query('SET strata.scatter = on');
   await reader.query('BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SAVEPOINT a');
   // This lock stands for a commit that is between its first phase and its decision.
   const slow = await shop.platform.connectAdmin(shards[0]!.endpointId);

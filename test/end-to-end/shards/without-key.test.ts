@@ -82,10 +82,10 @@ function scenario(name: string, work: (twin: TwinSession) => Promise<unknown>): 
   );
 }
 
-async function connect(settings = SETTINGS): Promise<Client> {
+async function connect(settings = SETTINGS): Promise<Client & AsyncDisposable> {
   const client = await twins.platform.connect(twins.url);
   await client.query(settings);
-  return client;
+  return Object.assign(client, { [Symbol.asyncDispose]: () => client.end() });
 }
 
 scenario('UPDATE and DELETE without a key change each row once, and count them', (twin) =>
@@ -432,8 +432,8 @@ test('REFRESH MATERIALIZED VIEW reads all shards, and keeps the query of the vie
     await rejects('SET ROLE app; REFRESH MATERIALIZED VIEW totals', /only the owner/);
   }));
 
-test('with strata.consistent_reads, a read sees each commit on all shards or on none', async () => {
-  const [writer, reader] = [await connect(), await connect(`${SETTINGS}; SET strata.consistent_reads = on`)];
+test('a read sees each commit on all shards or on none', async () => {
+  const [writer, reader] = [await connect(), await connect()];
   await writer.query('UPDATE items SET x = 0');
   const state = { isWriting: true, commits: 0 };
   const writing = (async () => {
@@ -445,14 +445,49 @@ test('with strata.consistent_reads, a read sees each commit on all shards or on 
       await reader.query('BEGIN ISOLATION LEVEL REPEATABLE READ; SAVEPOINT a');
       const { rows } = await reader.query('SELECT DISTINCT x FROM items');
       assert.deepEqual((await reader.query('SELECT DISTINCT x FROM items WHERE k = 6')).rows, rows);
-      await reader.query('ROLLBACK TO a; COMMIT');
+      await reader.query('ROLLBACK TO a; COMMIT; BEGIN');
+      assert.equal((await reader.query('SELECT DISTINCT x FROM items')).rowCount, 1);
+      await reader.query('COMMIT');
     }
   } finally {
     state.isWriting = false;
     await writing;
   }
-  await assert.rejects(reader.query('BEGIN; TABLE items'), /must be REPEATABLE READ/);
-  await reader.query('ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ; SELECT FROM items WHERE k = 1');
-  await assert.rejects(reader.query('TABLE items'), /the first query/);
   await Promise.all([writer.end(), reader.end()]);
+});
+
+test('a transaction on several shards has the isolation level that it asks for, or fails', async () => {
+  await using writer = await connect();
+  const read = (k: number) => `SELECT min(x) AS x FROM items WHERE k = ${k}`;
+  const write = 'UPDATE items SET x = x + 1 WHERE k = 1';
+  const readAround = async (client: Client, begin: string, second: string): Promise<void> => {
+    await writer.query('UPDATE items SET x = 0');
+    await client.query(begin);
+    const first = await client.query(read(1));
+    await writer.query('UPDATE items SET x = 1');
+    assert.deepEqual((await client.query(second).finally(() => client.query('COMMIT'))).rows, first.rows, begin);
+  };
+  await using client = await connect();
+  await readAround(client, 'BEGIN ISOLATION LEVEL REPEATABLE READ', read(6));
+  await readAround(
+    client,
+    'BEGIN; SET TRANSACTION ISOLATION LEVEL SERIALIZABLE, READ ONLY',
+    'SELECT max(x) x FROM items',
+  );
+
+  // The router does not expect this session to use a second shard, until that has failed once.
+  await using plain = await connect('SELECT');
+  const unsharded = () =>
+    readAround(plain, 'BEGIN ISOLATION LEVEL REPEATABLE READ', 'SELECT 0 AS x FROM jobs UNION SELECT 0');
+  await assert.rejects(unsharded(), { code: '40001' });
+  await unsharded();
+
+  const serializable = (text: string) =>
+    plain
+      .query(`${SETTINGS}; COMMIT; BEGIN ISOLATION LEVEL SERIALIZABLE; ${text}`)
+      .finally(() => plain.query('ROLLBACK'));
+  for (const text of [`${read(6)}; ${write}`, `${write}; ${read(6)}`, `TABLE jobs; ${write}`, 'DELETE FROM items'])
+    await assert.rejects(serializable(text), { code: '0A000', message: /^ST-S020/ }, text);
+  for (const text of [`TABLE plans; ${read(1)}; ${write}`, `${read(1)}; ${read(6)}; TABLE items`, 'DELETE FROM jobs'])
+    await serializable(text);
 });

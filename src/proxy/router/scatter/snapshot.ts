@@ -2,7 +2,11 @@
  * Gives the statements of one session the snapshots that their plans need (sharding/scatter/isolation.ts).
  *
  * At READ COMMITTED, each shard holds a snapshot for the statement. At the higher levels, a statement must use the
- * snapshots of its transaction, which the router can choose only before the first query.
+ * snapshots of its transaction, which the router can choose only before the first query. If it has not chosen them, it
+ * checks them when the transaction first uses data that can be on another shard.
+ *
+ * Each shard detects the conflicts of SERIALIZABLE by itself. With consistent snapshots, every anomaly has a writer
+ * with two read/write conflicts. One shard sees both of them, provided that each writer stays on one shard.
  */
 import { isDeepStrictEqual } from 'node:util';
 import { quoteName } from '../../../postgres/sql-text.ts';
@@ -12,15 +16,18 @@ import type { Route } from '../../../sharding/route.ts';
 import type { SnapshotKind } from '../../../sharding/scatter/steps.ts';
 import { SessionError } from '../../pool/session-error.ts';
 import { NAME_PREFIX } from '../../pool/statements.ts';
+import type { Commands } from '../commands.ts';
 import { isShardError } from '../errors.ts';
 import type { Link } from '../link.ts';
 import { call, onEach, ownStatement, run, selectRows } from '../own-statements.ts';
 import type { Shards } from '../shards.ts';
 import type { Transaction } from '../transaction.ts';
 import { havePrepared, lockStatement, type Method, takeConsistently } from './consistent-point.ts';
+import { combined, NO_USE, type Use, useOf } from './data-use.ts';
 import { release, withAction } from './snapshot-actions.ts';
 
-const REPEATABLE_READ = ownStatement('SET TRANSACTION ISOLATION LEVEL REPEATABLE READ');
+const [READ_COMMITTED, SERIALIZABLE] = ['read committed', 'serializable'];
+const READ_ONLY = 'transaction_read_only';
 const HOLD = withAction('hold', ownStatement('SELECT pg_catalog.pg_current_snapshot()'));
 const CHECK_IS_CURRENT = withAction('check');
 const UNLOCK = ownStatement(`SELECT pg_catalog.pg_advisory_unlock(${DECISION_LOCK})`);
@@ -29,19 +36,24 @@ const SERIALIZATION_FAILURE = /\0C40001\0/;
 
 export class Snapshots {
   readonly #shards: Shards;
+  readonly #commands: Pick<Commands, 'settings' | 'lastSettings'>;
   /** The last transaction that has run a query. */
   #started: Transaction | undefined;
   #isFirstQuery = true;
+  /** What that transaction has used, and its isolation level once that is needed. */
+  #use = NO_USE;
+  #level: string | undefined;
   /** The last transaction that has passed `checkHome`. */
   #checked: Transaction | undefined;
   /**
-   * True once a write has failed for lack of a consistent snapshot. The session's later transactions then begin with
-   * one, so that a retry succeeds.
+   * True once a statement has failed for lack of a consistent snapshot. The session's later transactions then begin
+   * with one, so that a retry succeeds.
    */
   #hasLackedSnapshot = false;
 
-  constructor(shards: Shards) {
+  constructor(shards: Shards, commands: Pick<Commands, 'settings' | 'lastSettings'>) {
     this.#shards = shards;
+    this.#commands = commands;
   }
 
   /** Call before each statement of a transaction. Returns true if `begin` must precede the statement. */
@@ -49,28 +61,45 @@ export class Snapshots {
     this.#isFirstQuery = this.#started !== transaction;
     if (verdict.route === 'session' || !this.#isFirstQuery) return false;
     this.#started = transaction;
+    this.#use = NO_USE;
+    this.#level = undefined;
     if (verdict.route === 'all' || transaction.hasState || this.#shards.isReadOnly) return false;
+    return this.#hasLackedSnapshot || useOf(verdict, undefined).isSpread || this.#mayLackRetry(transaction);
+  }
+
+  /** Gives a REPEATABLE READ or SERIALIZABLE transaction a consistent snapshot, if it can be expected to need one. */
+  async begin(transaction: Transaction, verdict: Route, schemaId: number): Promise<void> {
+    const { scatter, multiShard, consistentReads } = await this.#commands.settings();
     const kind = verdict.route === 'scatter' ? verdict.plan.snapshot : undefined;
-    return kind === 'consistent' || kind === 'required' || 'refreshes' in verdict || this.#hasLackedSnapshot;
+    const isNeeded = kind === 'consistent' || kind === 'required' || 'refreshes' in verdict || this.#hasLackedSnapshot;
+    const maySpread = scatter || multiShard || useOf(verdict, undefined).isSpread;
+    if (!isNeeded && !(consistentReads && maySpread)) return;
+    await transaction.join(this.#shards.home, schemaId);
+    if ((await this.#levelOf(transaction)) !== READ_COMMITTED) await restart(this.#shards, transaction, schemaId);
   }
 
-  /** Gives a REPEATABLE READ or SERIALIZABLE transaction a consistent snapshot. */
-  async begin(transaction: Transaction, schemaId: number): Promise<void> {
-    if (await isRepeatable(await transaction.join(this.#shards.home, schemaId)))
-      await restart(this.#shards, transaction, schemaId, true);
+  /** Returns true if `admit` must precede a statement that uses this. */
+  needsAdmission(added: Use): boolean {
+    const use = combined(this.#use, added);
+    if (!use.isSpread || this.#level === READ_COMMITTED) this.#use = use;
+    return this.#use !== use;
   }
 
-  /** Gives the transaction a consistent snapshot, for a read with `strata.consistent_reads`. */
-  async beginRead(transaction: Transaction, schemaId: number): Promise<void> {
-    const shards = this.#shards;
-    if (shards.isPointInTime) return;
-    const refuse = (what: string) => new Rejection('ST-S017', `with strata.consistent_reads, ${what}`);
-    if (shards.isReadOnly) throw refuse('a read replica cannot read several shards: use the primary');
-    if (transaction.hasState)
-      throw refuse('the first query of a transaction must be the one that reads several shards');
-    const keepsLevel = await isRepeatable(shards.home);
-    if (!keepsLevel && transaction.isExplicit) throw refuse('a transaction must be REPEATABLE READ or SERIALIZABLE');
-    await restart(shards, transaction, schemaId, keepsLevel);
+  /** Throws unless the transaction keeps its isolation level although it can use several shards. */
+  async admit(transaction: Transaction, added: Use, schemaId: number): Promise<void> {
+    const use = combined(this.#use, added);
+    const level = await this.#levelOf(transaction);
+    // A conflict that only two shards together could see needs a writer that has used both.
+    if (level === SERIALIZABLE && use.writes && (await show(await transaction.anyMember(), READ_ONLY)) === 'off')
+      throw new Rejection('ST-S020', 'a SERIALIZABLE transaction that writes can use only one shard key');
+    const isSettled = level === READ_COMMITTED || transaction.hasSnapshot || this.#shards.isPointInTime;
+    if (!isSettled && (level === SERIALIZABLE || (await this.#commands.settings()).consistentReads)) {
+      this.#rejectReplica();
+      const links = (await transaction.joinAll(schemaId)).map(({ link }) => link);
+      if (links.length > 1) await this.#requireCurrent(transaction, links).finally(() => release(links));
+      transaction.hasSnapshot = true;
+    }
+    this.#use = use;
   }
 
   /**
@@ -104,11 +133,33 @@ export class Snapshots {
   /** Makes each of the shards hold a snapshot for the steps of a statement. The home shard comes first in `links`. */
   async hold(transaction: Transaction, links: readonly Link[], kind: SnapshotKind): Promise<void> {
     const shards = this.#shards;
-    if (kind !== 'per-shard' && links.length > 1 && !transaction.hasSnapshot && !shards.isReadOnly) {
-      if (!(await isRepeatable(shards.home))) return takeConsistently(shards, links.slice(1), forStatement(links));
+    const isConsistent = kind === 'read' ? (await this.#commands.settings()).consistentReads : kind !== 'per-shard';
+    if (isConsistent && kind === 'read') this.#rejectReplica();
+    if (isConsistent && links.length > 1 && !transaction.hasSnapshot && !shards.isReadOnly) {
+      if ((await this.#levelOf(transaction)) === READ_COMMITTED)
+        return takeConsistently(shards, links.slice(1), forStatement(links));
       if (kind === 'required') await this.#requireCurrent(transaction, links);
     }
     await onEach(links, (link) => run(link, HOLD));
+  }
+
+  /**
+   * Guesses, without asking a shard, whether the transaction is of a kind that one Postgres does not fail for a read.
+   * Other SERIALIZABLE transactions must expect 40001 anyway, and most of them use one key.
+   */
+  #mayLackRetry({ modes, isExplicit }: Transaction): boolean {
+    if (modes.has('serializable')) return modes.has('only');
+    return modes.has('repeatable') || (isExplicit && this.#commands.lastSettings?.isRepeatableByDefault === true);
+  }
+
+  async #levelOf(transaction: Transaction): Promise<string> {
+    return (this.#level ??= await levelAt(await transaction.anyMember()));
+  }
+
+  /** The replicas of the shards replay their WAL independently. */
+  #rejectReplica(): void {
+    if (!this.#shards.isReadOnly || this.#shards.isPointInTime) return;
+    throw new Rejection('ST-S021', 'a read replica has no consistent snapshot of several shards');
   }
 
   async #requireCurrent(transaction: Transaction, links: readonly Link[]): Promise<void> {
@@ -117,16 +168,25 @@ export class Snapshots {
       return;
     }
     this.#hasLackedSnapshot = true;
-    const reason = "the write depends on other shards, and the transaction's snapshots of them may not be consistent";
+    const reason = 'the statement needs other shards, whose snapshots may differ from that of the transaction';
     throw new SessionError('40001', `ST-S017: could not serialize access, because ${reason}`, {
-      hint: 'Run the transaction again in this session, make the write its first query, or use READ COMMITTED.',
+      hint: 'Run the transaction again in this session, or use READ COMMITTED.',
     });
   }
 }
 
+async function show(link: Link, setting: string): Promise<string> {
+  const [row] = await selectRows(link, `SHOW ${setting}`);
+  return row![0]!;
+}
+
+/** Postgres treats READ UNCOMMITTED as READ COMMITTED. */
+async function levelAt(link: Link): Promise<string> {
+  return (await show(link, 'transaction_isolation')).replace('uncommitted', 'committed');
+}
+
 async function isRepeatable(link: Link): Promise<boolean> {
-  const [row] = await selectRows(link, 'SHOW transaction_isolation');
-  return !row![0]!.startsWith('read ');
+  return (await levelAt(link)) !== READ_COMMITTED;
 }
 
 /** Counts the changes of reference tables and of the schema in a shard's snapshot. Earlier releases do not tell. */
@@ -185,12 +245,12 @@ function forStatement(links: readonly Link[]): Method {
  * Restarts the transaction on all shards with a consistent snapshot. The decision lock is a session-level lock here,
  * because a transaction would take its snapshot before it could take the lock.
  */
-async function restart(shards: Shards, transaction: Transaction, schemaId: number, keepsLevel: boolean): Promise<void> {
+async function restart(shards: Shards, transaction: Transaction, schemaId: number): Promise<void> {
   const links = (await transaction.joinAll(schemaId)).map(({ link }) => link);
   await takeConsistently(shards, links.slice(1), {
     lock: () => run(shards.home, lockStatement('pg_advisory_lock')),
     takeAt: async (link) => {
-      await transaction.restartAt(link, keepsLevel ? undefined : REPEATABLE_READ);
+      await transaction.restartAt(link);
       await run(link, HOLD);
     },
     unlock: () => unlock(shards, transaction),
@@ -214,5 +274,5 @@ async function unlock(shards: Shards, transaction: Transaction): Promise<void> {
   } finally {
     shards.ignoresCancel = false;
   }
-  if (hasFailed) await transaction.restartAt(home, undefined);
+  if (hasFailed) await transaction.restartAt(home);
 }

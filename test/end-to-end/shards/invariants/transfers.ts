@@ -1,4 +1,4 @@
-/** Transfers between wallets of different keys. The total is zero for each reader that the isolation table covers. */
+/** Transfers between wallets of different keys. The total is zero for every reader. */
 import assert from 'node:assert/strict';
 import { type Action, KEYS, type Sql, type Workload } from './load.ts';
 
@@ -16,7 +16,8 @@ export const transfers: Workload = {
     ),
     'transfer under row locks': readThenWrite('BEGIN', 'FOR UPDATE'),
     'transfer at REPEATABLE READ': readThenWrite('BEGIN ISOLATION LEVEL REPEATABLE READ', ''),
-    'total in a consistent read': audit('SET strata.consistent_reads = on', TOTAL, 'RESET strata.consistent_reads'),
+    'total in a read': audit(TOTAL),
+    'total at REPEATABLE READ': audit('BEGIN ISOLATION LEVEL REPEATABLE READ', 'SELECT WHERE false', TOTAL, 'COMMIT'),
     'total under a table lock': audit('BEGIN', 'LOCK wallets IN SHARE MODE', TOTAL, 'COMMIT'),
     'total under row locks': audit('SELECT sum(coins) FROM (SELECT coins FROM wallets FOR SHARE) AS locked'),
     'total in a write': audit('INSERT INTO audits SELECT 1, sum(coins) FROM wallets RETURNING total'),
