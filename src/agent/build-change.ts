@@ -33,7 +33,7 @@ const COMPRESSIBLE = `
     min(relowner)::regrole::text AS owner, EXISTS (SELECT FROM pg_statistic_ext WHERE stxrelid = c.oid UNION ALL
       SELECT FROM pg_index WHERE indrelid = c.oid AND coalesce(indexprs, indpred) IS NOT NULL) AS "hasExpressions"
   FROM pg_class AS c JOIN pg_attribute ON attrelid = c.oid
-  WHERE relkind IN ('r', 'm') AND relispopulated AND relpersistence = 'p'
+  WHERE relkind IN ('r', 'm') AND relispopulated AND relpersistence <> 't'
     AND attlen = -1 AND NOT attisdropped AND attgenerated <> 'v' GROUP BY c.oid ORDER BY 1`;
 
 const COMMON_VALUES = 'SELECT count(*) FROM pg_statistic_ext_data, pg_mcv_list_items(stxdmcv)';

@@ -10,6 +10,7 @@ interface ClusterRow extends Omit<ClusterInventory, 'databases'> {
 
 interface DatabaseRow extends Pick<ClusterInventory, 'definitions'> {
   readonly unloggedTables: ClusterInventory['databases'][number]['unloggedTables'];
+  readonly hasUnloggedSequences: boolean;
   readonly views: readonly UncomparedRows[];
   readonly hasSecrets: boolean;
 }
@@ -68,9 +69,12 @@ const DATABASE = `SELECT (
       json_object_agg(format('%s in database %I', pg_describe_object(catalog, id, 0), current_database()), ''), '{}')
     FROM (${UNMERGED_OBJECTS}) AS objects (catalog, id)
     WHERE NOT EXISTS (SELECT FROM pg_depend WHERE classid = catalog AND objid = id AND deptype = 'e')) AS definitions,
-  ARRAY(SELECT json_build_object('schema', nspname, 'name', relname)
-    FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
+  ARRAY(SELECT json_build_object('schema', nspname, 'name', relname, 'isEmpty', pg_relation_size(c.oid) = 0,
+      'columns', ARRAY(SELECT format('%I %s %s', attname, format_type(atttypid, atttypmod), attgenerated)
+        FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped))
+    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
     WHERE relkind = 'r' AND relpersistence = 'u' ORDER BY nspname, relname) AS "unloggedTables",
+  EXISTS (SELECT FROM pg_class WHERE relkind = 'S' AND relpersistence = 'u') AS "hasUnloggedSequences",
   ARRAY(SELECT json_build_object('description', format('the rows of materialized view %s', c.oid::regclass),
       'databaseOid', d.oid::int8, 'relfilenode', relfilenode::int8)
     FROM pg_class c, pg_database d WHERE relkind = 'm' AND datname = current_database()) AS views,
@@ -87,7 +91,11 @@ export async function readInventory(open: (database: string) => Promise<Client>)
   return {
     ...cluster,
     definitions: Object.fromEntries([cluster, ...databases].flatMap(({ definitions }) => Object.entries(definitions))),
-    databases: databases.map(({ name, unloggedTables }) => ({ name, unloggedTables })),
+    databases: databases.map(({ name, unloggedTables, hasUnloggedSequences }) => ({
+      name,
+      unloggedTables,
+      hasUnloggedSequences,
+    })),
     databasesWithSecrets: databases.flatMap(({ name, hasSecrets }) => (hasSecrets ? name : [])),
     uncomparedRows: [...cluster.uncomparedRows, ...databases.flatMap(({ views }) => views)],
   };

@@ -24,6 +24,7 @@ import type { SentCluster } from './merging/merge-service.ts';
 import type { MergeWorkers } from './merging/merge-workers.ts';
 import { readFindings, sent } from './merging/sent-comparison.ts';
 import { copySchema } from './schema-copy.ts';
+import { copyUnlogged } from './unlogged-copy.ts';
 
 type MergedComputes = Pick<LocalComputes, 'start' | 'suspend' | 'require' | 'requireWriter'>;
 
@@ -140,6 +141,13 @@ export class LocalComputeMerger implements ComputeMerger {
     const catalog = await this.#computes.require(to.endpointId).catalog();
     await this.#computes.suspend(to.endpointId);
     return catalog;
+  }
+
+  async copyUnlogged(from: ComputeSpec, to: ComputeSpec, databases: readonly string[]): Promise<void> {
+    await Promise.all([this.#computes.start(from), this.#computes.start(to)]);
+    const [source, target] = [from, to].map(({ endpointId }) => this.#computes.requireWriter(endpointId));
+    await copyUnlogged(source!, target!, databases, userPrivileges(OWNER_GROUP, NO_PASSWORD));
+    await this.#computes.suspend(to.endpointId);
   }
 
   async #compared(endpointId: string): Promise<SentCluster> {

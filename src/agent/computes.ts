@@ -22,6 +22,7 @@ import type { RunningCompute } from '../api/wake.ts';
 import { childrenOf } from '../base/busy-process.ts';
 import { sharedRead } from '../base/concurrency/shared-read.ts';
 import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
+import { readDiskSpace, SHORT_FACTOR } from '../base/disk/disk-space.ts';
 import { StrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import { OLD_LINES } from '../base/log-file.ts';
@@ -52,6 +53,7 @@ import { BufferBudget } from './resources/buffer-budget.ts';
 import { MemoryGuard } from './resources/memory-guard.ts';
 import { MemoryMeter } from './resources/memory-meter.ts';
 import { adjustQueryPriority, isCrowded } from './resources/query-priority.ts';
+import { walCopiesOf } from './resources/disk-guard.ts';
 import { Remover } from './resources/remover.ts';
 import { WalSealer } from './wal-sealer.ts';
 
@@ -327,7 +329,13 @@ export class LocalComputes implements ComputeLifecycle {
     const isFollowed = (): boolean =>
       [...this.#computes.values()].some((each) => each instanceof Replica && each.timelineId === timelineId);
     const hasOneAutogroup = isCrowded(this.#computes.size + this.#starting.size);
-    const starting = Compute.start({ ...options, environment, isFollowed, hasOneAutogroup });
+    const hasRoomForWal = (bytes: number): boolean => {
+      if (this.#options.clusterStorage !== undefined) return true;
+      const { freeBytes, requiredBytes } = readDiskSpace(this.#options.directory.computesDir);
+      const reserveBytes = requiredBytes * (options.spec.isProduction ? 1 : SHORT_FACTOR);
+      return bytes * walCopiesOf(environment.safekeepers) <= Math.max(freeBytes - reserveBytes, requiredBytes / 8);
+    };
+    const starting = Compute.start({ ...options, environment, isFollowed, hasOneAutogroup, hasRoomForWal });
     this.#starting.set(timelineId, starting);
     try {
       return await starting;
@@ -476,8 +484,10 @@ export class LocalComputes implements ComputeLifecycle {
     );
   }
 
-  async kill(endpointId: string, forget: boolean): Promise<void> {
-    await this.#end(endpointId, (compute) => compute.kill());
+  async kill(endpointId: string, forget: boolean, keepsUnlogged?: boolean): Promise<void> {
+    await this.#end(endpointId, async (compute) =>
+      keepsUnlogged && (await compute.localRelations.hasUnlogged()) ? compute.suspend() : compute.kill(),
+    );
     if (!forget) return;
     const { directory, ownWal } = this.#options;
     await ownWal.flushFinalWalIn(join(directory.computesDir, endpointId));

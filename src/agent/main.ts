@@ -1,7 +1,6 @@
 /** The agent role: runs the computes of this host for the control plane (api/agent.ts). */
 import { join } from 'node:path';
 import type { Agent } from '../api/agent.ts';
-import { addressesOf } from '../api/safekeeper-set.ts';
 import type { ComputeSizes } from '../api/settings/compute-sizes.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
 import { Cgroups } from '../compute/cgroups/cgroups.ts';
@@ -16,7 +15,7 @@ import { LogicalFollower } from './following/logical-follower.ts';
 import { LocalComputeMasker } from './masking/compute-masker.ts';
 import { mergeWorkers } from './merging/merge-workers.ts';
 import { DiskBudget } from './resources/disk-budget.ts';
-import { DiskGuard } from './resources/disk-guard.ts';
+import { DiskGuard, walCopiesOf } from './resources/disk-guard.ts';
 import { LocalComputeShards } from './shards/compute-shards.ts';
 
 export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal' | 'groups' | 'admit'> {
@@ -89,8 +88,7 @@ function guardDisk(config: AgentConfig, computes: LocalComputes, { sizes }: Disk
   const isStorageHere = clusterStorage === undefined;
   return new DiskGuard({
     ...{ dataDirectory, computesDir: directory.computesDir, computes: computes.all, sizes, log },
-    // Each safekeeper has a copy, and so do the object store and the pageserver's layers.
-    walCopies: () => (isStorageHere ? addressesOf(safekeepers.current).length + 2 : 0),
+    walCopies: () => (isStorageHere ? walCopiesOf(safekeepers) : 0),
     hasWal: async (timelineId) =>
       !isStorageHere ||
       (await tokens.during(timelineId, ({ read }) => pageserver.withToken(read).timelineIdentity(timelineId))).hasWal,

@@ -73,9 +73,9 @@ export interface ComputeLifecycle {
   suspend(endpointId: string): Promise<void>;
   /**
    * Stops the compute immediately. `forget` also removes the endpoint's directory. Succeeds if the compute is not
-   * running or is unknown.
+   * running or is unknown. With `keepsUnlogged`, a compute that has unlogged relations shuts down cleanly instead.
    */
-  kill(endpointId: string, forget: boolean): Promise<void>;
+  kill(endpointId: string, forget: boolean, keepsUnlogged?: boolean): Promise<void>;
   /** Changes a running compute's settings. Resolves to whether any of them needs a restart. */
   configure(endpointId: string, settings: PgSettings): Promise<boolean>;
   /** Returns the memory settings of a running compute. Undefined if it is not running, or its agent is older. */
@@ -292,6 +292,8 @@ export interface ComputeMerger {
    * only the rows in which migration tools record their migrations.
    */
   copySchema(from: ComputeSpec, to: ComputeSpec, withData?: boolean, withHistory?: boolean): Promise<ClusterCatalog>;
+  /** Like `copySchema`, but copies only the contents of these databases' unlogged tables and sequences. */
+  copyUnlogged(from: ComputeSpec, to: ComputeSpec, databases: readonly string[]): Promise<void>;
 }
 
 /** Options for comparing the schemas of two computes. No client may be using either compute. */
@@ -327,7 +329,14 @@ export interface ClusterInventory {
    */
   readonly databases: readonly {
     readonly name: string;
-    readonly unloggedTables: readonly { readonly schema: string; readonly name: string }[];
+    /** An agent of an earlier release reports neither `columns`, which have their types, nor `isEmpty`. */
+    readonly unloggedTables: readonly {
+      readonly schema: string;
+      readonly name: string;
+      readonly columns?: readonly string[];
+      readonly isEmpty?: boolean;
+    }[];
+    readonly hasUnloggedSequences?: boolean;
   }[];
   readonly uncomparedRows: readonly UncomparedRows[];
   /** The names of the databases that store a password for another server. */

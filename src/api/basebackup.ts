@@ -14,10 +14,12 @@
 import assert from 'node:assert/strict';
 
 import type { CheckPoint } from '../postgres/checkpoint.ts';
-import { CONTROL_FILE_SIZE } from '../postgres/control-file.ts';
+import { CONTROL_FILE_SIZE, decodeControlFile, encodeControlFile } from '../postgres/control-file.ts';
 import type { ControlFileParameters } from '../postgres/control-file.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { Forks } from '../postgres/relation.ts';
+import { UNLOGGED_PATH } from './files/decoding-files.ts';
+import { nameOf, type SavedUnlogged } from './files/saved-unlogged.ts';
 
 /** The identity and size of one relation fork in a basebackup. Its pages are not included. */
 export interface BasebackupRelation {
@@ -31,6 +33,8 @@ export interface BasebackupRelation {
    */
   readonly sourceFork: number;
   readonly blocks: number;
+  /** Set by the receiver, for a fork that a clean shutdown has stored (files/saved-unlogged.ts). */
+  readonly isUnlogged?: true;
 }
 
 export interface BasebackupFile {
@@ -139,7 +143,30 @@ export function encodeBasebackup(backup: Basebackup): { header: BasebackupHeader
  * attachment. Throws RangeError if the header does not match the attachment.
  */
 export function decodeBasebackup(header: BasebackupHeader, attachment: Buffer): Basebackup {
-  const basebackup = decodeStartBasebackup(header, attachment);
+  return withRelationList(decodeStartBasebackup(header, attachment));
+}
+
+/** Replaces the empty unlogged relations of a basebackup with the saved ones. */
+export function withSavedUnlogged(basebackup: StartBasebackup, saved: SavedUnlogged | undefined): StartBasebackup {
+  const decodingFiles = basebackup.decodingFiles.filter(({ path }) => path !== UNLOGGED_PATH);
+  if (saved === undefined) return { ...basebackup, decodingFiles };
+  const byRelation = Map.groupBy(saved.forks, nameOf);
+  const relations: Forks<BasebackupRelation> = {
+    forEach: (visit) =>
+      basebackup.relations.forEach((relation) => {
+        const forks = relation.fork === relation.sourceFork ? undefined : byRelation.get(nameOf(relation));
+        if (forks?.[0]?.fork !== relation.fork) visit(relation);
+        for (const { fork, blocks } of forks ?? [])
+          visit({ ...relation, fork, sourceFork: fork, blocks, isUnlogged: true });
+      }),
+  };
+  // A GiST index orders page splits by fake LSNs. Those must exceed the real LSNs that the stored pages have got.
+  const unloggedLsn = Math.max(saved.unloggedLsn, basebackup.lsn);
+  const controlFile = encodeControlFile({ ...decodeControlFile(basebackup.controlFile), unloggedLsn });
+  return { ...basebackup, decodingFiles, relations, controlFile };
+}
+
+export function withRelationList(basebackup: StartBasebackup): Basebackup {
   const relations: BasebackupRelation[] = [];
   basebackup.relations.forEach((relation) => relations.push(relation));
   return { ...basebackup, relations };

@@ -12,6 +12,7 @@ import type { ConfinementOptions } from './settings/confinement.ts';
 import { StrataError } from '../base/errors.ts';
 import type { StoreAccess } from '../base/store-access.ts';
 import type { StorageRoute } from './cluster/attachments.ts';
+import type { UnloggedOrigin } from './files/saved-unlogged.ts';
 import type { Follower, FollowMethod } from './follow/follower.ts';
 import type { SourceState } from './follow/source-state.ts';
 import type { CommitReader } from './history/commits.ts';
@@ -436,6 +437,8 @@ export interface ComputeSpec {
   readonly undoesJointCommits?: true;
   /** Present for an internal copy that rolls back users' prepared transactions. Their locks would never be released. */
   readonly rollsBackPrepared?: true;
+  /** Present for the first start of a copy that replaces a stopped branch. */
+  readonly unloggedFrom?: UnloggedOrigin;
   /**
    * Present if no client will connect to this compute. Prewarming its cache is then skipped
    * (compute/pgdata/warm-pages.ts).

@@ -14,6 +14,7 @@ import type { RelationForkKey } from '../postgres/relation.ts';
 import { type Basebackup, type BasebackupHeader, decodeBasebackup } from './basebackup.ts';
 import { decodeStartBasebackup, type StartBasebackup } from './basebackup.ts';
 import type { BaseChoice, BaseRequest } from './bases.ts';
+import type { SavedUnlogged } from './files/saved-unlogged.ts';
 import type { Commit, CommitList, CommitReader, HistoryRange, Removal, WriteCount } from './history/commits.ts';
 import type { SafekeeperAddress, TimelineIdentity } from './safekeeper.ts';
 
@@ -54,6 +55,8 @@ export interface ImportUpgradeRequest extends Omit<CreateTimelineRequest, 'pgVer
    */
   readonly oldDirectory: string;
   readonly newDirectory: string;
+  /** The unlogged relations whose data the old directory had. All others become empty. */
+  readonly unlogged?: SavedUnlogged | undefined;
 }
 
 /** A description of a data directory that can be imported. */

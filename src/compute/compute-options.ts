@@ -104,6 +104,8 @@ export interface ComputeOptions {
   readonly environment: ComputeEnvironment;
   /** Cancels the compute's start. It has no effect once the compute is running. */
   readonly signal?: AbortSignal;
+  /** Returns false if storage shares this host's disk, and that has no room for so much WAL. */
+  readonly hasRoomForWal?: (bytes: number) => boolean;
   /** Returns whether read replicas currently follow this compute. */
   readonly isFollowed?: () => boolean;
   /** If true, Linux schedules all processes of this compute as one group (shim/autogroup.c). */

@@ -24,7 +24,7 @@ import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import { type Client, DatabaseError } from 'pg';
-import type { StartBasebackup } from '../api/basebackup.ts';
+import { type StartBasebackup, withSavedUnlogged } from '../api/basebackup.ts';
 import type {
   AdoptionReport,
   CatalogChange,
@@ -33,6 +33,7 @@ import type {
   RoleSpec,
   SubscriptionSlot,
 } from '../api/control.ts';
+import { encodeSavedUnlogged, savedUnloggedOf } from '../api/files/saved-unlogged.ts';
 import type { DataSize } from '../api/pageserver.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
 import { STATEMENT_STATISTICS } from '../api/settings/preload-libraries.ts';
@@ -62,7 +63,7 @@ import {
 import { computeLaunch } from './compute-launch.ts';
 import { RunningLender } from './lending.ts';
 import type { BaseUse } from './pgdata/bases.ts';
-import { discardInstance, keepCache, newInstance, takeCache } from './pgdata/cache.ts';
+import { discardInstance, keepCache, newInstance, takeCache, type UnloggedState } from './pgdata/cache.ts';
 import { checkManifest, PAGE_MAP_FILE, writeManifest } from './pgdata/cache-manifest.ts';
 import {
   createDataDirectory,
@@ -87,6 +88,7 @@ import { writtenEnd } from './pgdata/page-cleaning.ts';
 import { beginBorrowing, beginStamps, endStamps, sealStamps } from './pgdata/stamps.ts';
 import { moveUnloggedRelations, type UnusableCache } from './pgdata/unlogged-relations.ts';
 import { PostgresProcess, type PostgresProcessOptions } from './process/postgres-process.ts';
+import { appendPaced } from '../proposer/paced-append.ts';
 import { electionLimit, electProposer, type Proposer } from '../proposer/proposer.ts';
 import { outputPluginSettings } from './admin/output-plugins.ts';
 import {
@@ -97,7 +99,8 @@ import {
 } from './admin/preload-libraries.ts';
 import { allowReplication } from './admin/replication-privileges.ts';
 import { ADMIN_ROLE, PROPOSER_SLOT } from './process/settings.ts';
-import { encodeShutdownState, readShutdownState } from './wal/shutdown-state.ts';
+import { readShutdownState, ShutdownEncoder } from './wal/shutdown-state.ts';
+import type { PageFetch, UnloggedPages } from './wal/unlogged-pages.ts';
 import { clearStaleSocket } from './process/stale-socket.ts';
 import {
   assignSlots,
@@ -115,7 +118,7 @@ const SUSPEND_TIMEOUT_MS = 60_000;
 const CHECKPOINT_BYTES_PER_MS = 200 * 1024;
 /**
  * At a suspend, the page cache is deleted instead of kept if it is larger than its size limit times this factor. That
- * is the only way to free the space of unlogged tables, which the shim never evicts.
+ * is the only way to free the changed pages of unlogged tables, which the shim never evicts.
  */
 const KEPT_SHARE = 1.25;
 /** Delays the WAL stream's start, so that the client that woke the endpoint can log in first. */
@@ -138,6 +141,7 @@ export class Compute extends BaseCompute {
   readonly #earlierWal: EarlierWal | undefined;
   readonly #startedAtMs: number;
   readonly #dataSize: DataSize | undefined;
+  readonly #isUnloggedStored: boolean;
   #adoption: AdoptionReport | undefined;
   #startCatalog: ClusterCatalog | undefined;
   /**
@@ -164,6 +168,7 @@ export class Compute extends BaseCompute {
     this.disabledSubscriptions = parts.disabledSubscriptions;
     this.#startedAtMs = parts.startedAtMs;
     this.#dataSize = parts.dataSize;
+    this.#isUnloggedStored = parts.isUnloggedStored;
     this.maintenance = new Maintenance({
       sessions: this.sessions,
       pgVersion: options.environment.installation.pgVersion,
@@ -244,6 +249,7 @@ export class Compute extends BaseCompute {
       // Clients need not wait for WAL streaming to start, because the proposer's replication slot retains all WAL.
       // Changes to roles do wait, so that they cannot interfere with the login of the replication connection.
       if (spec.adoption !== undefined || needsCatalog) await times.lap('walPush', wal.open());
+      if (instance.hasUnlogged) await times.lap('unlogged', compute.#outdateUnlogged(isKept));
       if (hasPrepared(instanceDir)) {
         await compute.#endJointCommits();
         // Run a checkpoint, so that new replicas start from it. A replica that started from the previous shutdown
@@ -427,6 +433,15 @@ export class Compute extends BaseCompute {
     await assignSlots(client, connect, own).finally(() => client.end());
   }
 
+  /**
+   * Moves the durable end of the branch's WAL past the stored unlogged relations. A crash could otherwise revive rows
+   * that clients have changed since, because their commits flush no WAL. A new directory begins with a new record.
+   */
+  async #outdateUnlogged(isKept: boolean): Promise<void> {
+    if (isKept) await this.checkpoint();
+    if (this.options.environment.ownWal === undefined) await this.writtenLsn();
+  }
+
   async #grantOwnerRights(): Promise<void> {
     const connect = (database: string) => this.openSession(database);
     await grantOwnerPrivileges(await this.sessions.shared(), connect, this.options.environment.installation.pgVersion);
@@ -523,15 +538,18 @@ export class Compute extends BaseCompute {
     if (isWhole && (await this.postgres.exited).code === 0) {
       const { fullVersion } = environment.installation;
       const measuring = refreshDataSize(this.options, this.#dataSize, endLsn);
-      const keptLsn = await this.#saveShutdownState(proposer, Math.min(timeoutMs, stallMs));
+      const saved = await this.#saveShutdownState(proposer, Math.min(timeoutMs, stallMs));
       const key = { timelineId: this.timelineId, fullVersion, dataSize: await measuring };
       const { cacheBytes } = environment;
-      isTooLarge = cacheBytes !== undefined && relationBytes(join(this.instanceDir, 'data')) > cacheBytes * KEPT_SHARE;
+      isTooLarge =
+        cacheBytes !== undefined &&
+        saved?.isUnloggedStored !== false &&
+        relationBytes(join(this.instanceDir, 'data')) > cacheBytes * KEPT_SHARE;
       try {
-        if (keptLsn !== undefined && !isTooLarge) {
+        if (saved !== undefined && !isTooLarge) {
           sealStamps(this.pageMap);
           const manifestCrc = await writeManifest(this.instanceDir, environment.user);
-          keepCache(cacheDir, this.instanceDir, { ...key, endLsn: keptLsn }, manifestCrc);
+          keepCache(cacheDir, this.instanceDir, { ...key, ...saved }, manifestCrc);
           this.#hasKeptCache = true;
         }
       } catch (error) {
@@ -552,25 +570,51 @@ export class Compute extends BaseCompute {
    * branch's new end LSN, at which the data directory can be reused. Returns undefined if the data directory no longer
    * matches the branch. A failure loses no acknowledged commit.
    */
-  async #saveShutdownState(proposer: Proposer, timeoutMs: number): Promise<Lsn | undefined> {
+  async #saveShutdownState(proposer: Proposer, timeoutMs: number): Promise<SavedState | undefined> {
     await ownTurn(); // Several computes may have exited at once, and the steps below are synchronous.
     const { endLsn } = proposer;
     const { log, environment } = this.options;
     const { fullVersion } = environment.installation;
+    const { instanceDir, timelineId } = this;
     try {
-      const state = await readShutdownState(this.instanceDir, this.timelineId, this.#startedAtMs, fullVersion);
-      const wal = encodeShutdownState(this.instanceDir, endLsn, state);
-      proposer.append(endLsn, wal.bytes);
+      const state = await readShutdownState(instanceDir, timelineId, this.#startedAtMs, fullVersion);
+      const encoder = new ShutdownEncoder(instanceDir, endLsn);
+      const unlogged = state.unlogged?.(this.#isUnloggedStored);
+      const isUnloggedStored = !unlogged || (await this.#saveUnlogged(unlogged, encoder, proposer, timeoutMs));
+      const listAt = (lsn: Lsn) =>
+        unlogged && isUnloggedStored ? [encodeSavedUnlogged(timelineId, lsn, unlogged.saved)] : [];
+      const wal = encoder.finish({ ...state, stampsAt: (lsn) => [...listAt(lsn), ...state.stampsAt(lsn)] });
+      proposer.append(proposer.endLsn, wal.bytes);
       await proposer.waitCommitted(proposer.endLsn, AbortSignal.timeout(timeoutMs));
-      placeCheckpoint(this.instanceDir, wal.checkpoint, environment.user);
-      if (this.spec.hasLogicalReplication) removeEarlierWal(this.instanceDir);
-      return proposer.endLsn;
+      placeCheckpoint(instanceDir, wal.checkpoint, environment.user);
+      if (this.spec.hasLogicalReplication) removeEarlierWal(instanceDir);
+      return { endLsn: proposer.endLsn, isUnloggedStored, hasUnlogged: unlogged !== undefined };
     } catch (error) {
       log.warn(
         { err: error },
         'could not save the shutdown state: free space maps, sequences and statistics keep the values recorded in WAL',
       );
-      return proposer.endLsn === endLsn ? endLsn : undefined;
+      return proposer.endLsn === endLsn ? { endLsn, isUnloggedStored: false } : undefined;
+    }
+  }
+
+  /** Appends the changed pages of unlogged relations to the branch's WAL. Resolves to false if some are missing. */
+  async #saveUnlogged(
+    unlogged: UnloggedPages,
+    encoder: ShutdownEncoder,
+    proposer: Proposer,
+    stallMs: number,
+  ): Promise<boolean> {
+    const { log, environment, hasRoomForWal } = this.options;
+    const { endLsn } = proposer;
+    const fetch: PageFetch = (fork, block) => environment.pageserver.getPages(this.timelineId, fork, block, 1, endLsn);
+    try {
+      if (hasRoomForWal?.(unlogged.bytes) === false) throw new StrataError('disk-full', 'the disk is too full');
+      for await (const images of unlogged.images(fetch)) await appendPaced(proposer, encoder.pages(images), stallMs);
+      return true;
+    } catch (error) {
+      log.warn({ err: error }, 'could not store the unlogged tables: only the compute cache has their rows');
+      return false;
     }
   }
 
@@ -620,6 +664,8 @@ async function sendFinalWal(
     return false;
   }
 }
+
+type SavedState = UnloggedState & { readonly endLsn: Lsn };
 
 /** The branch for which a Postgres is being started. */
 interface BranchToStart {
@@ -698,6 +744,10 @@ interface Instance extends RunningPostgres {
   readonly lsn: Lsn;
   readonly isKept: boolean;
   readonly dataSize: DataSize | undefined;
+  /** True if the directory starts with the unlogged relations of a clean shutdown. */
+  readonly hasUnlogged: boolean;
+  /** False if the directory has pages of unlogged relations that storage lacks. */
+  readonly isUnloggedStored: boolean;
   /**
    * The time just before the shim let Postgres finish its startup, in milliseconds since 1970. All of its writes to the
    * data directory, except the lock file, are later.
@@ -854,7 +904,15 @@ async function discard(instance: Instance | undefined): Promise<void> {
 
 interface PreparedDirectory extends Pick<
   Instance,
-  'lsn' | 'instanceDir' | 'isKept' | 'dataSize' | 'base' | 'postgres' | 'mayHaveSubscriptions'
+  | 'lsn'
+  | 'instanceDir'
+  | 'isKept'
+  | 'dataSize'
+  | 'hasUnlogged'
+  | 'isUnloggedStored'
+  | 'base'
+  | 'postgres'
+  | 'mayHaveSubscriptions'
 > {
   /**
    * The lease on the LSN at which absent pages are fetched. Rejects with `history-gone` if a kept cache's LSN is no
@@ -907,7 +965,7 @@ async function prepareDirectory(
     condition: await checkManifest(kept.instanceDir, kept.manifestCrc),
   };
   if (checked?.condition.kind === 'intact' && hasXidEpoch(checked.instanceDir, spec.xidEpochMin)) {
-    const { endLsn, instanceDir, postgres } = checked;
+    const { endLsn, instanceDir, postgres, hasUnlogged = false, isUnloggedStored = false } = checked;
     // A cache of an earlier release has no size.
     const dataSize = checked.dataSize ?? (await measureData(options));
     const pgSettings = tune(dataBytesAt(dataSize, endLsn));
@@ -919,13 +977,18 @@ async function prepareDirectory(
       const mayHave = mayHaveSubscriptionsIn(join(instanceDir, 'data'));
       const lease = yieldToOthers().then(() => leaseAt(map.startLsn));
       const base = reattachBase(options, map);
-      return { lsn: endLsn, instanceDir, isKept: true, dataSize, lease, base, postgres, mayHaveSubscriptions: mayHave };
+      const contents = { dataSize, hasUnlogged, isUnloggedStored, mayHaveSubscriptions: mayHave };
+      return { lsn: endLsn, instanceDir, isKept: true, lease, base, postgres, ...contents };
     }
   }
-  const unusable = checked?.condition.kind === 'intact' ? undefined : checked;
-  // A kept cache that cannot be reused may still hold the only copy of the unlogged relations. They can be moved to the
-  // new data directory now, but only if the cache ends at the branch's end LSN. Wait for the proposer's election, which
+  if (checked?.condition.kind === 'corrupt') {
+    const paths = checked.condition.paths.slice(0, LOGGED_PATHS_MAX);
+    options.log.warn({ paths }, 'the kept compute cache is corrupt, and was rebuilt: check the disk');
+  }
+  // An earlier release's cache holds the only copy of the unlogged relations. They can be moved to the new data
+  // directory now, but only if the cache ends at the branch's end LSN. Wait for the proposer's election, which
   // determines that LSN.
+  const unusable = checked?.isUnloggedStored === undefined ? checked : undefined;
   const startLsn = unusable === undefined ? lsn : (await election).startLsn;
   const replaced = unusable?.endLsn === startLsn ? unusable : undefined;
   const fetching = pageserver.startBasebackup(timelineId, startLsn, BASEBACKUP_TIMEOUT_MS, signal);
@@ -935,8 +998,12 @@ async function prepareDirectory(
   const instanceDir = newInstance(cacheDir, replaced?.instanceDir);
   const postgres = hold(instanceDir);
   createDataDirectory(instanceDir, user);
-  const [basebackup, certificate] = await Promise.all([fetching, options.certificate]);
+  const [fetched, certificate] = await Promise.all([fetching, options.certificate]);
   signal.throwIfAborted();
+  const saved =
+    savedUnloggedOf(fetched, { timelineId, isRequired: false }) ??
+    (spec.unloggedFrom && savedUnloggedOf(fetched, spec.unloggedFrom));
+  const basebackup = withSavedUnlogged(fetched, saved);
   const dataSize = dataSizeOf(basebackup);
   const target = { ...common, pgSettings: tune(dataSize.bytes), certificate, instanceDir };
   const mayHave = mayHaveSubscriptions(basebackup);
@@ -959,6 +1026,8 @@ async function prepareDirectory(
     lsn: basebackup.lsn,
     instanceDir,
     isKept: false,
+    hasUnlogged: saved !== undefined,
+    isUnloggedStored: replaced === undefined,
     dataSize,
     lease,
     base,
@@ -973,12 +1042,8 @@ async function replaceCache(
   target: InstanceTarget,
   { relations }: StartBasebackup,
 ): Promise<void> {
-  const hasLostUnlogged = !(await moveUnloggedRelations(cache, target, relations));
+  if (!(await moveUnloggedRelations(cache, target, relations))) log.warn('the unlogged tables are empty');
   discardInstance(cache.instanceDir);
-  if (cache.condition.kind !== 'corrupt') return;
-  const outcome = hasLostUnlogged ? 'was rebuilt with empty unlogged tables' : 'was rebuilt';
-  const paths = cache.condition.paths.slice(0, LOGGED_PATHS_MAX);
-  log.warn({ paths }, `the kept compute cache is corrupt, and ${outcome}: check the disk`);
 }
 
 /** Returns whether the data directory has prepared transactions, which a crash may have left behind. */

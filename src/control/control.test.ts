@@ -742,7 +742,7 @@ test('creating a branch stays fast in a project with 1,000 branches', async () =
   assert(times[10]! < 100, `median ${times[10]!.toFixed(1)} ms`);
 });
 
-test('jobs neither wake an endpoint nor keep it active while pg_cron is not preloaded', async () => {
+test('jobs wake a default or protected branch, unless a setting decides or pg_cron is not preloaded', async () => {
   await using world = new World();
   const { control, metadata } = world;
   const { project, endpoint } = await control.projects.create({});
@@ -755,8 +755,11 @@ test('jobs neither wake an endpoint nor keep it active while pg_cron is not prel
     await control.operations.idle();
     return metadata.byId('endpoints', endpoint.id)!.state;
   };
-  const settings = { pg_settings: { 'cron.database_name': 'stratadb', 'strata.wake_for_jobs': 'on' } };
-  metadata.update('endpoints', endpoint.id, { settings: JSON.stringify(settings) });
+  const setWakes = (wakes?: string) => {
+    const settings = { pg_settings: { 'cron.database_name': 'stratadb', 'strata.wake_for_jobs': wakes } };
+    metadata.update('endpoints', endpoint.id, { settings: JSON.stringify(settings) });
+  };
+  setWakes();
   world.computes.samples.set(endpoint.id, { ...quietSample, jobs: { hasInterval: true } });
   preload('pg_cron');
   assert.deepEqual([await stateAfterAnHour(), await stateAfterAnHour()], ['active', 'active']);
@@ -764,4 +767,14 @@ test('jobs neither wake an endpoint nor keep it active while pg_cron is not prel
   assert.deepEqual([await stateAfterAnHour(), await stateAfterAnHour()], ['idle', 'idle']);
   preload('pg_cron');
   assert.equal(await stateAfterAnHour(), 'active');
+  for (const [wakes, isProtected, state] of [
+    [undefined, 0, 'idle'],
+    [undefined, 1, 'active'],
+    ['off', 1, 'idle'],
+    ['on', 0, 'active'],
+  ] as const) {
+    setWakes(wakes);
+    metadata.update('branches', endpoint.branch_id, { is_default: 0, protected: isProtected });
+    assert.deepEqual([await stateAfterAnHour(), await stateAfterAnHour()], [state, state]);
+  }
 });

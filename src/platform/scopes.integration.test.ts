@@ -83,13 +83,14 @@ const forEach = <T>(names: string, scopes: T): Record<string, T> =>
 test('each pageserver method accepts only the permitted token scopes', async () => {
   const expected = {
     ...forEach(
-      'timelineIdentity timelineStatus waitLsn standbyStart basebackup chooseBase dataSize leaseLsn releaseLsn',
+      `timelineIdentity timelineStatus waitLsn standbyStart basebackup chooseBase dataSize leaseLsn releaseLsn
+       getPages`,
       READERS,
     ),
     ...forEach(
       `createTimeline setSafekeepers inspectImport importTimeline importUpgrade importProgress cancelImport deleteTimeline
        receiveBackup importBackup discardBackup
-       listTimelines resolveLsn lsnForTimestamp timestampOfLsn lastCommitLsn getPages setRetention
+       listTimelines resolveLsn lsnForTimestamp timestampOfLsn lastCommitLsn setRetention
        collectGarbage changes changedRows commonLsn openSince storageSizes objectStoreStatus repairLayer
        restoreObjects flush listCommits countWrites findCommit findRemoval stopSearch`,
       CONTROL,

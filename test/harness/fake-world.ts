@@ -516,6 +516,8 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
     return [];
   }
 
+  async copyUnlogged(): Promise<void> {}
+
   async copySchema(from: ComputeSpec, to: ComputeSpec): Promise<ClusterCatalog> {
     await this.start(from);
     await this.start(to);

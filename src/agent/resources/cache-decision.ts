@@ -15,8 +15,7 @@ export interface CacheState {
   readonly pageBytes: number;
   /**
    * The part of the cache's size (`bytes`) that is only an estimate, and may be too high. It is ignored when deciding
-   * which caches to remove. An overestimate must not cause a removal, because removing a cache loses the contents of
-   * its unlogged tables.
+   * which caches to remove. An overestimate must not cause a removal, because that slows the next wake.
    */
   readonly unconfirmedBytes?: number;
   readonly usedAtMs: number;

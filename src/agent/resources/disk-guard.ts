@@ -8,6 +8,7 @@
 import { statSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { ComputeSpec } from '../../api/control.ts';
+import { addressesOf, type SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import type { StoppedBranch } from '../../api/settings/host-resources.ts';
 import { type DiskSpace, readDiskSpace, SHORT_FACTOR } from '../../base/disk/disk-space.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -266,4 +267,9 @@ export class DiskGuard {
     const storedBytes = Math.round(this.#bytesOn({ hasCaches: false, hasData: true }, usage));
     return { branchId: usage.branchId, timelineId: usage.timelineId, isCause, usedBytes, storedBytes };
   }
+}
+
+/** How often a host with all storage services stores WAL: each safekeeper, the object store and the layers. */
+export function walCopiesOf(safekeepers: SafekeeperDirectory): number {
+  return addressesOf(safekeepers.current).length + 2;
 }

@@ -25,8 +25,10 @@ export interface DecodingFile {
 export const WARM_PAGES_PATH = 'warm-pages.deflated';
 export const RELATION_CACHES_PATH = 'relation-caches.deflated';
 export const RELATION_CACHES_STAMP_PATH = 'relation-caches.stamp';
-/** The files that only speed up a wake. */
-export const WAKE_PATHS: readonly string[] = [WARM_PAGES_PATH, RELATION_CACHES_PATH, RELATION_CACHES_STAMP_PATH];
+/** The list of the stored unlogged relations (saved-unlogged.ts). */
+export const UNLOGGED_PATH = 'unlogged-relations';
+/** The files that a wake uses even without logical decoding. */
+export const WAKE_PATHS = [WARM_PAGES_PATH, RELATION_CACHES_PATH, RELATION_CACHES_STAMP_PATH, UNLOGGED_PATH];
 
 const PREFIX = 'strata.file';
 const TIMELINE_BYTES = 32;

@@ -1,5 +1,6 @@
 /** Major upgrades of timelines with pg_upgrade, as the control plane sees them. */
 import type { Lsn } from '../../postgres/lsn.ts';
+import type { UnloggedOrigin } from '../files/saved-unlogged.ts';
 import type { PgBuildName } from '../settings/pg-builds.ts';
 
 export interface UpgradeRequest {
@@ -14,6 +15,8 @@ export interface UpgradeRequest {
    * record. As in any branch, transactions that are open at that LSN count as aborted.
    */
   readonly ancestor: { readonly timelineId: string; readonly lsn: Lsn };
+  /** Without this, unlogged relations become empty. */
+  readonly unloggedFrom?: UnloggedOrigin;
 }
 
 export interface NewUpgradedTimeline extends UpgradeRequest {

@@ -34,8 +34,8 @@ Open connections are closed, and new ones wait until the upgrade is done.
 Connection strings, passwords and settings do not change. The previous state is
 kept as a backup branch; to undo the upgrade, restore from that branch.
 
-Unlogged tables become empty, replication slots are not kept, and subscriptions
-are disabled. To try the new version first, create a branch with --pg-version.`,
+Replication slots are not kept, and subscriptions are disabled. To try the new
+version first, create a branch with --pg-version.`,
   examples: ['strata branches upgrade main --to 18 --preview', 'strata branches upgrade main --to 18'],
 };
 

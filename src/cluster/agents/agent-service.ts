@@ -146,8 +146,8 @@ export class AgentService {
     return this.#change(endpointId, () => this.#options.agent.computes.suspend(endpointId));
   }
 
-  kill(endpointId: string, forget: boolean): Promise<Changed<void>> {
-    return this.#change(endpointId, () => this.#options.agent.computes.kill(endpointId, forget));
+  kill(endpointId: string, forget: boolean, keepsUnlogged?: boolean): Promise<Changed<void>> {
+    return this.#change(endpointId, () => this.#options.agent.computes.kill(endpointId, forget, keepsUnlogged));
   }
 
   /** Returns those of the libraries and control files that this host's build lacks. */

@@ -258,13 +258,13 @@ export class ComputeTable {
   }
 
   /** Kills a compute. An unreachable agent kills it after reconnecting, and removes its files in a later cleanup. */
-  kill(endpointId: string, forget: boolean): Promise<void> {
+  kill(endpointId: string, forget: boolean, keepsUnlogged = false): Promise<void> {
     const { link, metadata, log } = this.#options;
     return this.#locks.run(endpointId, async () => {
       this.#failedOn.delete(endpointId);
       if (forget) metadata.run(db.deleteFrom('placements').where('endpoint_id', '=', endpointId));
       const owner = this.agentOf(endpointId);
-      await this.#stop(endpointId, (host) => host.kill(endpointId, forget));
+      await this.#stop(endpointId, (host) => host.kill(endpointId, forget, keepsUnlogged));
       const isAsked = (node: ClusterNode): boolean =>
         node !== owner && node.state === 'up' && node.row.pod_uid === null;
       // Remove the endpoint's files from the other agents too. Pods are skipped, because their files are deleted with

@@ -2,7 +2,7 @@
  * Presents all agents of a cluster as one `Agent` (api/agent.ts). Each call goes to the agent that has the endpoint.
  */
 import type { Agent, ComputeAdmin, ComputeFiles, ComputeLifecycle, ComputeMerger } from '../../api/agent.ts';
-import type { NodesQuestion, SqlAnswerer, SqlQuestion } from '../../api/control.ts';
+import type { ComputeSpec, NodesQuestion, SqlAnswerer, SqlQuestion } from '../../api/control.ts';
 import type { Follower, FollowSpec } from '../../api/follow/follower.ts';
 import type { ComputeSizes } from '../../api/settings/compute-sizes.ts';
 import { lowestConfinement } from '../../api/settings/confinement.ts';
@@ -56,7 +56,7 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
     start: (spec) => table.start(spec),
     running: (endpointId) => table.running(endpointId),
     suspend: (endpointId) => table.suspend(endpointId),
-    kill: (endpointId, forget) => table.kill(endpointId, forget),
+    kill: (endpointId, forget, keepsUnlogged) => table.kill(endpointId, forget, keepsUnlogged),
     onExit: (listener) => table.onExit(listener),
     memory: async () => ({
       ...combinedMemory(
@@ -269,6 +269,12 @@ function remoteFiles({ link, table }: RemoteAgentOptions): ComputeFiles {
 
 function remoteMergerOf({ table }: RemoteAgentOptions): ComputeMerger {
   const mergerOf = (node: ClusterNode) => node.invocations.service<MergerService>('merger');
+  const startBoth = async (from: ComputeSpec, to: ComputeSpec): Promise<ClusterNode> => {
+    await table.start(from);
+    const node = requireAgent(table, from.endpointId);
+    await table.start(to, node);
+    return node;
+  };
   return remoteMerger({
     together: async ([first, ...others]) => {
       const node = requireAgent(table, first!);
@@ -276,10 +282,12 @@ function remoteMergerOf({ table }: RemoteAgentOptions): ComputeMerger {
       return { merger: mergerOf(node) };
     },
     copySchema: async (from, to, withData, withHistory) => {
-      await table.start(from);
-      const node = requireAgent(table, from.endpointId);
-      await table.start(to, node);
+      const node = await startBoth(from, to);
       return table.stopBy(to.endpointId, () => mergerOf(node).copySchema(from, to, withData, withHistory));
+    },
+    copyUnlogged: async (from, to, databases) => {
+      const node = await startBoth(from, to);
+      return table.stopBy(to.endpointId, () => mergerOf(node).copyUnlogged(from, to, databases));
     },
   });
 }

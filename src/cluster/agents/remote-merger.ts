@@ -26,6 +26,7 @@ export function mergerService(merger: ComputeMerger) {
     repeatMerge: merger.repeatMerge.bind(merger),
     isCommitted: merger.isCommitted.bind(merger),
     copySchema: merger.copySchema.bind(merger),
+    copyUnlogged: merger.copyUnlogged.bind(merger),
     compareRows: (
       [baseEndpointId, endpointId]: readonly [string, string],
       comparison: SentComparison,
@@ -52,12 +53,14 @@ export interface MergerPlaces {
    */
   readonly together: (endpointIds: readonly string[]) => Promise<{ readonly merger: Remote<MergerService> }>;
   readonly copySchema: ComputeMerger['copySchema'];
+  readonly copyUnlogged: ComputeMerger['copyUnlogged'];
 }
 
 /** The control plane's client for `mergerService`. */
-export function remoteMerger({ together, copySchema }: MergerPlaces): ComputeMerger {
+export function remoteMerger({ together, copySchema, copyUnlogged }: MergerPlaces): ComputeMerger {
   return {
     copySchema,
+    copyUnlogged,
     compareRows: async (baseEndpointId, endpointId, comparison, reader, ranges = []) => {
       const sides = [baseEndpointId, endpointId] as const;
       const { merger } = await together([...sides, ...ranges.flatMap(({ computes }) => computes)]);

@@ -58,7 +58,7 @@ const UNLOGGED_TABLES = `SELECT format('%I.%s', current_database(), oid::regclas
 const WITHOUT_STATISTICS = `
   WITH custom AS (SELECT oid FROM pg_type WHERE typanalyze::oid >= ${FIRST_NORMAL_OID})
   SELECT c.oid::regclass::text AS name FROM pg_class AS c
-   WHERE relkind IN ('r', 'm', 'p') AND relpersistence = 'p' AND c.oid >= ${FIRST_NORMAL_OID}
+   WHERE relkind IN ('r', 'm', 'p') AND relpersistence <> 't' AND c.oid >= ${FIRST_NORMAL_OID}
      AND (NOT EXISTS (SELECT FROM pg_statistic WHERE starelid = c.oid)
        OR c.oid IN (SELECT stxrelid FROM pg_statistic_ext)
        OR c.oid IN (SELECT attrelid FROM pg_attribute WHERE atttypid IN (TABLE custom))

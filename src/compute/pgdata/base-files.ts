@@ -148,8 +148,7 @@ function sharerOf(forks: Uint32Array, changed: Uint32Array): (relation: Relation
   let firstPage = 0;
   let changedAt = 0;
   return (relation) => {
-    // Never read an unlogged relation's main fork from the base. It starts as a copy of the init fork, and its changes
-    // are not in the WAL.
+    // Never read an unlogged relation's data from the base, because its changes are not in the WAL.
     if (relation.source !== undefined) return relation;
     for (; at < forks.length && compare(forks, at, relation) < 0; at += FORK_WORDS) firstPage += forks[at + 4]!;
     if (at === forks.length || compare(forks, at, relation) > 0) return relation;

@@ -12,6 +12,8 @@
  * - bootId: the compute syncs nothing, so the cache may be incomplete after a reboot
  * - manifestCrc: see cache-manifest.ts
  * - dataSize: the size of the branch's data (compute/data-size.ts)
+ * - hasUnlogged, isUnloggedStored: whether there are unlogged relations, and whether storage lacks none of their pages;
+ *   both are missing before release 0.20.0
  * - sizeBytes: the disk space of the cache directory; added once it has been measured
  */
 import {
@@ -36,7 +38,12 @@ export interface CacheKey {
   readonly fullVersion: string;
 }
 
-export interface CacheMark extends CacheKey {
+export interface UnloggedState {
+  readonly hasUnlogged?: boolean | undefined;
+  readonly isUnloggedStored?: boolean;
+}
+
+export interface CacheMark extends CacheKey, UnloggedState {
   /** The name of the directory that holds the compute's data directory and page map. */
   readonly instance: string;
   readonly keptAtMs: number;
@@ -58,7 +65,7 @@ function bootId(): string {
 }
 
 /** The directory of a kept cache, and the LSN at which it exactly matches its branch. */
-export interface KeptCache {
+export interface KeptCache extends UnloggedState {
   readonly instanceDir: string;
   readonly endLsn: Lsn;
   readonly manifestCrc: number | undefined;
@@ -82,8 +89,15 @@ export function takeCache(
     kept.fullVersion === key.fullVersion &&
     existsSync(join(cacheDir, kept.instance));
   if (!isSame) return undefined;
-  const { endLsn, manifestCrc, dataSize } = kept;
-  return { instanceDir: join(cacheDir, kept.instance), endLsn, manifestCrc, ...(dataSize && { dataSize }) };
+  const { endLsn, manifestCrc, dataSize, hasUnlogged, isUnloggedStored } = kept;
+  const unlogged = isUnloggedStored !== undefined && { hasUnlogged, isUnloggedStored };
+  return {
+    instanceDir: join(cacheDir, kept.instance),
+    endLsn,
+    manifestCrc,
+    ...(dataSize && { dataSize }),
+    ...unlogged,
+  };
 }
 
 /**
@@ -107,7 +121,7 @@ export function readCacheMark(cacheDir: string): CacheMark | undefined {
 export function keepCache(
   cacheDir: string,
   instanceDir: string,
-  key: CacheKey & Pick<CacheMark, 'dataSize'>,
+  key: CacheKey & UnloggedState & Pick<CacheMark, 'dataSize'>,
   manifestCrc: number,
 ): void {
   const instance = instanceDir.slice(cacheDir.length + 1);

@@ -432,8 +432,8 @@ export function relationForksOf({ relations }: StartBasebackup): Forks<RelationF
   return {
     forEach: (visit) =>
       relations.forEach((relation) => {
-        const { spc, db, rel, fork, sourceFork, blocks } = relation;
-        visit(fork === sourceFork ? relation : { spc, db, rel, fork, blocks, source: { rel, fork: sourceFork } });
+        const { spc, db, rel, fork, sourceFork, blocks, isUnlogged = fork !== sourceFork } = relation;
+        visit(isUnlogged ? { spc, db, rel, fork, blocks, source: { rel, fork: sourceFork } } : relation);
       }),
   };
 }

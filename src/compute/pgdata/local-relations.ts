@@ -1,4 +1,4 @@
-/** Measures a running compute's unlogged and temporary relations, which exist only in its data directory. */
+/** Measures a running compute's unlogged and temporary relations, whose changes exist only in its data directory. */
 import { readdir, stat } from 'node:fs/promises';
 import { join } from 'node:path';
 import { PAGE_MAP_FILE } from './cache-manifest.ts';
@@ -13,9 +13,17 @@ export class LocalRelations {
     this.#instanceDir = instanceDir;
   }
 
+  async hasUnlogged(): Promise<boolean> {
+    if (this.#readInherited().size > 0) return true;
+    const base = join(this.#instanceDir, 'data', 'base');
+    for (const database of await namesIn(base))
+      if ((await namesIn(join(base, database))).some((name) => name.endsWith('_init'))) return true;
+    return false;
+  }
+
   /** Postgres may remove files and directories meanwhile. */
   async bytes(): Promise<number> {
-    const inherited = (this.#inherited ??= unloggedRelationsOf(join(this.#instanceDir, PAGE_MAP_FILE)));
+    const inherited = this.#readInherited();
     const base = join(this.#instanceDir, 'data', 'base');
     let bytes = 0;
     for (const database of (await namesIn(base)).filter((name) => /^\d+$/.test(name))) {
@@ -29,6 +37,10 @@ export class LocalRelations {
       }
     }
     return bytes;
+  }
+
+  #readInherited(): ReadonlySet<string> {
+    return (this.#inherited ??= unloggedRelationsOf(join(this.#instanceDir, PAGE_MAP_FILE)));
   }
 }
 

@@ -60,10 +60,20 @@ export async function writeChecksums(pageMap: string, file: RelationFile, path: 
  * of a stopped compute.
  */
 export function pageVerifier(pageMap: string, file: RelationFile): (block: number, page: Buffer) => boolean {
-  const path = checksumFileOf(pageMap, file);
-  const slots = existsSync(path) ? readFileSync(path) : Buffer.alloc(0);
+  const slots = readSlots(pageMap, file);
   return (block, page) =>
     (block + 1) * SLOT_BYTES <= slots.length && slots.readUInt32LE(block * SLOT_BYTES) === pageChecksum(page);
+}
+
+/** Returns a function that tells whether a block of a stopped compute's file may have changed in the run `run`. */
+export function changeDetector(pageMap: string, file: RelationFile, run: number): (block: number) => boolean {
+  const slots = readSlots(pageMap, file);
+  return (block) => (block + 1) * SLOT_BYTES > slots.length || slots.readUInt32LE(block * SLOT_BYTES + 4) === run;
+}
+
+function readSlots(pageMap: string, file: RelationFile): Buffer {
+  const path = checksumFileOf(pageMap, file);
+  return existsSync(path) ? readFileSync(path) : Buffer.alloc(0);
 }
 
 export function pageChecksum(page: Buffer): number {

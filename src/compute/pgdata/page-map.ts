@@ -143,8 +143,8 @@ const SCAN_CHUNK_BYTES = 1 << 20;
 export interface RelationFork extends RelationForkKey {
   readonly blocks: number;
   /**
-   * Set if this fork's pages are fetched from a different relation fork. That is the case for the main fork of an
-   * unlogged table, which starts as a copy of the table's init fork.
+   * Set for the data of an unlogged relation, which no base has. It names the fork from which pages are fetched. That
+   * is the init fork if the relation starts empty.
    */
   readonly source?: { readonly rel: number; readonly fork: number };
   readonly shared?: SharedBlocks;
@@ -272,6 +272,17 @@ export function unloggedRelationsOf(path: string): Set<string> {
   }
 }
 
+/** Returns the ID with which the shim has marked the pages that changed since the last start (page-checksums.ts). */
+export function currentRunOf(path: string): number {
+  const file = openSync(path, 'r');
+  try {
+    const useOffset = readLsn(readAt(file, USE_OFFSET, 8), 0);
+    return ((readLsn(readAt(file, useOffset + KEPT_LSN_OFFSET, 8), 0) / 4) | 1) >>> 0;
+  } finally {
+    closeSync(file);
+  }
+}
+
 /** Updates the marks of a cleanly stopped compute's page map. Must precede `pageMapCrc` and `reusePageMap`. */
 export function sealPageMap(path: string): void {
   const file = openSync(path, 'r+');
@@ -389,9 +400,12 @@ export class LocalPages {
     this.#entries = new Map(readPageMap(path, rels).entries.map((entry) => [fileKey(entry), entry]));
   }
 
-  /** Returns true if the relation file existed at the LSN where the compute started. */
-  has(file: RelationFile): boolean {
-    return this.#entries.has(fileKey(file));
+  get entries(): Iterable<PageMapEntry> {
+    return this.#entries.values();
+  }
+
+  entryOf(file: RelationFile): PageMapEntry | undefined {
+    return this.#entries.get(fileKey(file));
   }
 
   /**

@@ -1,6 +1,6 @@
 /**
  * Moves unlogged relations from a kept cache that cannot be reused into the new data directory, if the branch has not
- * changed since the suspend. Storage has no copy of unlogged relations, so they would otherwise be lost.
+ * changed since the suspend. It is for the caches of releases before 0.20.0, which stored no unlogged relations.
  *
  * Either all of them are moved or none, because a table must match its indexes. None are moved if the manifest shows a
  * change to one of their files, to the page map or to the control file.

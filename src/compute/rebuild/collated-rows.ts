@@ -63,7 +63,7 @@ const CONSTRAINTS = `
       ARRAY(SELECT oid::regclass::text FROM pg_class WHERE oid IN (conrelid, confrelid)) AS tables
     FROM pg_constraint AS k LEFT JOIN pg_class AS c ON c.oid = conrelid LEFT JOIN pg_type AS t ON t.oid = contypid
     WHERE contype IN ('c', 'f') AND convalidated AND coalesce(c.oid, contypid) >= ${FIRST_NORMAL_OID}
-      AND (contypid <> 0 OR relkind = 'r' AND relpersistence = 'p')
+      AND (contypid <> 0 OR relkind = 'r' AND relpersistence <> 't')
       AND NOT EXISTS (SELECT FROM pg_constraint WHERE oid = k.conparentid AND conrelid = k.conrelid)) AS found
   WHERE "isCollated" OR "callsFunction" ORDER BY parent, name`;
 
@@ -71,7 +71,7 @@ const GENERATED = `
   SELECT c.oid::regclass::text AS name, relowner::regrole::text AS owner, quote_ident(attname) AS column,
     format('(%s)::%s', pg_get_expr(adbin, adrelid), format_type(atttypid, atttypmod)) AS expression
   FROM pg_attrdef AS d JOIN pg_class AS c ON c.oid = adrelid JOIN pg_attribute ON attrelid = adrelid AND attnum = adnum
-  WHERE attgenerated = 's' AND relkind = 'r' AND relpersistence = 'p'
+  WHERE attgenerated = 's' AND relkind = 'r' AND relpersistence <> 't'
     AND (${hasCollation('adbin::text')} OR ${callsFunction('d')}) ORDER BY 1, 4`;
 
 const MATERIALIZED_VIEWS = `

@@ -20,7 +20,7 @@ import { restoreImage } from '../../pageserver/redo/image.ts';
 import { controlFileOf } from '../pgdata/data-directory.ts';
 import { writeChecksums } from '../pgdata/page-checksums.ts';
 import { createPageMap } from '../pgdata/page-map.ts';
-import { encodeShutdownState, readShutdownState } from './shutdown-state.ts';
+import { readShutdownState, ShutdownEncoder } from './shutdown-state.ts';
 
 for (const version of [15, 18, 19]) {
   test(`stock Postgres ${version} can replay the WAL that Strata appends after a shutdown`, async () => {
@@ -57,8 +57,8 @@ for (const version of [15, 18, 19]) {
       version: controlFile.version,
       mainData: Buffer.alloc(checkPointSize(controlFile.version)),
     });
-    assert.throws(() => encodeShutdownState(instanceDir, endLsn + 8, state), /the WAL ends at/);
-    const { bytes } = encodeShutdownState(instanceDir, endLsn, state);
+    assert.throws(() => new ShutdownEncoder(instanceDir, endLsn + 8), /the WAL ends at/);
+    const { bytes } = new ShutdownEncoder(instanceDir, endLsn).finish(state);
 
     // Delete the free space map, append Strata's WAL, and force crash recovery. Replaying that WAL must recreate the
     // map.
@@ -90,7 +90,8 @@ test('oversized Postgres statistics are left out of the WAL appended after a shu
   const probe = { lsn: checkPoint, prevLsn: 0, rmid: 0, info: 0, xid: 0, systemId: 0n, version };
   const { endLsn } = encodeRecordAt({ ...probe, mainData: Buffer.alloc(88) });
   const lengthWith = (statistics: Buffer | undefined): number =>
-    encodeShutdownState(instanceDir, endLsn, { pages: [], statistics, files: [] }).bytes.length;
+    new ShutdownEncoder(instanceDir, endLsn).finish({ pages: [], statistics, files: [], stampsAt: () => [] }).bytes
+      .length;
   assert.equal(lengthWith(Buffer.alloc(STATISTICS_BYTES_MAX + 1)), lengthWith(undefined));
   assert.ok(lengthWith(Buffer.alloc(1000)) > lengthWith(undefined));
 });

@@ -1,8 +1,8 @@
 /**
  * Saves the state that a clean shutdown leaves in the data directory but not in WAL: free space maps, the exact values
  * of sequences (WAL is up to 32 values ahead), cumulative statistics, the logical replication slots as of the last
- * checkpoint, and the list of pages in use. A restarted stock Postgres keeps this state, but a compute that starts
- * without a cache would lose it.
+ * checkpoint, unlogged relations (unlogged-pages.ts), and the list of pages in use. A restarted stock Postgres keeps
+ * this state, but a compute that starts without a cache would lose it.
  *
  * The state is therefore appended to the branch's WAL, after Postgres' last record, in records that any Postgres can
  * replay: page images, the statistics (api/files/saved-statistics.ts), the slots and the page list
@@ -13,6 +13,7 @@ import { readdirSync, readFileSync, statSync } from 'node:fs';
 import { join } from 'node:path';
 import { type DecodingFile, encodeFileMessage } from '../../api/files/decoding-files.ts';
 import { encodeStatisticsMessage, STATISTICS_BYTES_MAX, STATISTICS_PATH } from '../../api/files/saved-statistics.ts';
+import { nameOf } from '../../api/files/saved-unlogged.ts';
 import { sharedTurn } from '../../base/concurrency/own-turn.ts';
 import { type ControlFile, decodeControlFile } from '../../postgres/control-file.ts';
 import { type ForgedCheckpoint, forgeShutdownCheckpoint } from '../../postgres/forge-checkpoint.ts';
@@ -25,10 +26,11 @@ import { encodeRecordAt, IMAGES_PER_RECORD, type PageImage } from '../../postgre
 import { controlFileOf } from '../pgdata/data-directory.ts';
 import { slotsOf } from './earlier-wal.ts';
 import { pageVerifier } from '../pgdata/page-checksums.ts';
-import { LocalPages } from '../pgdata/page-map.ts';
+import { LocalPages, unloggedRelationsOf } from '../pgdata/page-map.ts';
 import { readRelationCaches } from '../pgdata/relation-caches.ts';
 import { UncheckedFiles } from '../pgdata/relation-sizes.ts';
 import { warmPagesOf } from '../pgdata/warm-pages.ts';
+import { type FoundFile, UnloggedPages } from './unlogged-pages.ts';
 
 const XLOG_FPI = 0xb0;
 const XLOG_LOGICAL_MESSAGE = 0x00;
@@ -43,11 +45,10 @@ export interface ShutdownState {
   readonly statistics: Buffer | undefined;
   /** The state files of the replication slots, the saved list of hot pages, and the relation caches. */
   readonly files: readonly DecodingFile[];
-  /**
-   * Returns the checksum file that marks the saved relation caches as valid at `endLsn`, where the appended WAL ends.
-   * It is stored after all other files.
-   */
-  readonly stampAt?: (endLsn: Lsn) => DecodingFile;
+  /** Returns the files that are valid only at `endLsn`, where the appended WAL ends. Their lengths are fixed. */
+  readonly stampsAt: (endLsn: Lsn) => readonly DecodingFile[];
+  /** Undefined without unlogged relations. `isStored` is true if storage had their state at the compute's start. */
+  readonly unlogged: ((isStored: boolean) => UnloggedPages) | undefined;
 }
 
 /**
@@ -66,18 +67,19 @@ export async function readShutdownState(
   const written = await inTurns(files, (found) => (mayHaveState(found, sinceMs) ? [found] : []));
   const pageMap = join(instanceDir, 'pages.map');
   const local = new LocalPages(pageMap, new Set(written.map(({ file }) => file.rel)));
-  const unlogged = new Set(files.filter(({ file }) => file.fork === FORK_INIT).map(({ file }) => nameOf(file)));
-  const pages = await inTurns(written, ({ file, path }) => {
-    const isUnlogged = unlogged.has(nameOf(file)) || local.has({ ...file, fork: FORK_INIT, segment: 0 });
-    return isUnlogged ? [] : pagesOf(file, path, pageMap, local);
-  });
+  const unlogged = unloggedRelationsOf(pageMap);
+  for (const { file } of files) if (file.fork === FORK_INIT) unlogged.add(nameOf(file));
+  const pages = await inTurns(written, ({ file, path }) =>
+    unlogged.has(nameOf(file)) ? [] : pagesOf(file, path, pageMap, local),
+  );
   const caches = readRelationCaches(dataDir, fullVersion, sinceMs);
   const kept = [...slotsOf(dataDir), ...warmPagesOf(dataDir), ...caches.changed];
   return {
     pages,
     statistics: readIfThere(join(dataDir, STATISTICS_PATH)),
     files: kept.map((file) => ({ timelineId, ...file })),
-    stampAt: (endLsn) => ({ timelineId, ...caches.stampAt(endLsn) }),
+    stampsAt: (endLsn) => [{ timelineId, ...caches.stampAt(endLsn) }],
+    unlogged: unlogged.size === 0 ? undefined : (isStored) => new UnloggedPages(instanceDir, unlogged, files, isStored),
   };
 }
 
@@ -88,55 +90,64 @@ export interface ShutdownWal {
   readonly checkpoint: ForgedCheckpoint;
 }
 
-/**
- * Encodes the state that a stopped Postgres has outside its WAL, such as statistics, as new WAL records that start at
- * `lsn`. Throws unless the checkpoint in the control file ends exactly at `lsn`, because this function does not know
- * what any WAL after that checkpoint contains.
- */
-export function encodeShutdownState(instanceDir: string, lsn: Lsn, state: ShutdownState): ShutdownWal {
-  const controlFile = decodeControlFile(readFileSync(controlFileOf(instanceDir)));
-  const last = checkpointAt(controlFile, controlFile.checkPoint, 0);
-  if (last.endLsn !== lsn) {
-    throw new Error(
-      `the WAL ends at ${formatLsn(lsn)}, but the last Postgres checkpoint ends at ${formatLsn(last.endLsn)}`,
-    );
+/** Encodes the state that a stopped Postgres has outside its WAL, such as statistics, as consecutive WAL records. */
+export class ShutdownEncoder {
+  readonly #controlFile: ControlFile;
+  /** The last record. */
+  #end: { readonly startLsn: Lsn; readonly endLsn: Lsn };
+
+  /**
+   * The records start at `lsn`. Throws unless the checkpoint in the control file ends exactly there, because any WAL
+   * after that checkpoint would be unknown.
+   */
+  constructor(instanceDir: string, lsn: Lsn) {
+    this.#controlFile = decodeControlFile(readFileSync(controlFileOf(instanceDir)));
+    this.#end = checkpointAt(this.#controlFile, this.#controlFile.checkPoint, 0);
+    if (this.#end.endLsn !== lsn) {
+      throw new Error(
+        `the WAL ends at ${formatLsn(lsn)}, but the last Postgres checkpoint ends at ${formatLsn(this.#end.endLsn)}`,
+      );
+    }
   }
-  const common = { xid: 0, version: controlFile.version, systemId: controlFile.systemId };
-  const parts: Buffer[] = [];
-  let end = { startLsn: last.startLsn, endLsn: lsn };
-  const encode = (rmid: number, info: number, content: { mainData: Buffer; images?: readonly PageImage[] }) =>
-    encodeRecordAt({ ...common, ...content, lsn: end.endLsn, prevLsn: end.startLsn, rmid, info });
-  const add = (...args: Parameters<typeof encode>): void => {
-    const record = encode(...args);
-    parts.push(record.bytes);
-    end = record;
-  };
-  for (let at = 0; at < state.pages.length; at += IMAGES_PER_RECORD) {
-    add(RM_XLOG, XLOG_FPI, { mainData: Buffer.alloc(0), images: state.pages.slice(at, at + IMAGES_PER_RECORD) });
+
+  /** Encodes one record, with at most IMAGES_PER_RECORD pages. */
+  pages(images: readonly PageImage[]): Buffer {
+    return this.#add(RM_XLOG, XLOG_FPI, { mainData: Buffer.alloc(0), images });
   }
-  if (state.statistics !== undefined && state.statistics.length <= STATISTICS_BYTES_MAX) {
-    add(RM_LOGICALMSG, XLOG_LOGICAL_MESSAGE, { mainData: encodeStatisticsMessage(state.statistics) });
+
+  /** Encodes the last records. */
+  finish({ pages, statistics, files, stampsAt }: Omit<ShutdownState, 'unlogged'>): ShutdownWal {
+    const message = (mainData: Buffer): Buffer => this.#add(RM_LOGICALMSG, XLOG_LOGICAL_MESSAGE, { mainData });
+    const messages = (list: readonly DecodingFile[]): Buffer[] => list.map((file) => message(encodeFileMessage(file)));
+    const checkpointNow = () => checkpointAt(this.#controlFile, this.#end.endLsn, this.#end.startLsn);
+    const parts: Buffer[] = [];
+    for (let at = 0; at < pages.length; at += IMAGES_PER_RECORD)
+      parts.push(this.pages(pages.slice(at, at + IMAGES_PER_RECORD)));
+    if (statistics !== undefined && statistics.length <= STATISTICS_BYTES_MAX)
+      parts.push(message(encodeStatisticsMessage(statistics)));
+    parts.push(...messages(files));
+    // The stamps contain the LSN at which the final checkpoint ends. Encode them with a dummy LSN first to find it.
+    const beforeStamps = this.#end;
+    messages(stampsAt(0));
+    const { endLsn } = checkpointNow();
+    this.#end = beforeStamps;
+    parts.push(...messages(stampsAt(endLsn)));
+    const checkpoint = checkpointNow();
+    return { bytes: Buffer.concat([...parts, checkpoint.wal]), checkpoint };
   }
-  for (const file of state.files) add(RM_LOGICALMSG, XLOG_LOGICAL_MESSAGE, { mainData: encodeFileMessage(file) });
-  if (state.stampAt !== undefined) {
-    // The relation caches' checksum covers the LSN at which the final checkpoint ends. Encode its record with a dummy
-    // LSN first to find that position, and then with the real LSN.
-    const trial = encode(RM_LOGICALMSG, XLOG_LOGICAL_MESSAGE, { mainData: encodeFileMessage(state.stampAt(0)) });
-    const { endLsn } = checkpointAt(controlFile, trial.endLsn, trial.startLsn);
-    add(RM_LOGICALMSG, XLOG_LOGICAL_MESSAGE, { mainData: encodeFileMessage(state.stampAt(endLsn)) });
+
+  #add(rmid: number, info: number, content: { mainData: Buffer; images?: readonly PageImage[] }): Buffer {
+    const { version, systemId } = this.#controlFile;
+    const position = { lsn: this.#end.endLsn, prevLsn: this.#end.startLsn };
+    const record = encodeRecordAt({ ...content, ...position, rmid, info, xid: 0, version, systemId });
+    this.#end = record;
+    return record.bytes;
   }
-  const checkpoint = checkpointAt(controlFile, end.endLsn, end.startLsn);
-  return { bytes: Buffer.concat([...parts, checkpoint.wal]), checkpoint };
 }
 
 function checkpointAt(controlFile: ControlFile, lsn: Lsn, prevLsn: Lsn): ForgedCheckpoint {
   const time = Math.floor(Date.now() / 1000);
   return forgeShutdownCheckpoint({ controlFile, state: controlFile.checkPointCopy, lsn, prevLsn, time });
-}
-
-interface FoundFile {
-  readonly file: RelationFile;
-  readonly path: string;
 }
 
 /** Lists the relation files, except for those in `unused`, which Postgres has not opened since its start. */
@@ -187,10 +198,6 @@ function pagesOf(file: RelationFile, path: string, pageMap: string, local: Local
     pages.push({ spc, db, rel, fork, blk: segment * BLOCKS_PER_SEGMENT + block, page });
   }
   return pages;
-}
-
-function nameOf({ spc, db, rel }: RelationFile): string {
-  return `${spc}/${db}/${rel}`;
 }
 
 function readIfThere(path: string): Buffer | undefined {

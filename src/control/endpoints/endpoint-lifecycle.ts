@@ -36,7 +36,7 @@ import type { ComputeSpecs } from './compute-specs.ts';
 import { type EndpointRecords, refsOf } from './endpoint-records.ts';
 import { inheritHotPages } from './hot-pages.ts';
 import { PendingStart } from './pending-start.ts';
-import { ownSettingsOf, wakesForJobs } from './pg-settings.ts';
+import { ownSettingsOf, runsJobs } from './pg-settings.ts';
 import { RecentHangs } from './recent-hangs.ts';
 import type { ShardEndpoints } from './shard-endpoints.ts';
 import { ShardStarts } from './shard-starts.ts';
@@ -121,7 +121,9 @@ export class EndpointLifecycle {
     this.#specs = specs;
     this.#observer = observer;
     this.#nodes = nodes;
-    this.temporary = new TemporaryEndpoints(context.metadata, records, (row) => this.remove(row));
+    this.temporary = new TemporaryEndpoints(context.metadata, records, (row) =>
+      this.remove(row, { keepsBranch: true }),
+    );
     this.shardStarts = new ShardStarts(context, shards, (branch, use) => this.withCompute(branch, use));
     this.wakes = new WakeQueue(context, {
       candidateIds: () => records.active().flatMap((row) => (this.#maySuspendEarly(row) ? row.id : [])),
@@ -383,11 +385,13 @@ export class EndpointLifecycle {
    * Hides the endpoint from users and stops its compute in the background. The row is deleted afterwards. If the caller
    * has stopped the compute (`isStopped`), the branch's next primary need not wait until its files are deleted.
    */
-  remove(row: EndpointRow, { isStopped = false } = {}) {
+  remove(row: EndpointRow, { isStopped = false, keepsBranch = false } = {}) {
     const { metadata, operations, now } = this.#context;
+    const keepsUnlogged =
+      keepsBranch && row.type === 'read_write' && metadata.byId('branches', row.branch_id)?.kind === 'branch';
     const change = { deleted_at: row.deleted_at ?? now(), pending_state: 'idle' } as const;
     const operationId = this.#begin('suspend_compute', row, change);
-    const done = operations.run(operationId, () => this.destroyCompute(row.id), {
+    const done = operations.run(operationId, () => this.destroyCompute(row.id, keepsUnlogged), {
       retry: true,
       onFinished: () => metadata.run(db.deleteFrom('endpoints').where('id', '=', row.id)),
     });
@@ -400,10 +404,10 @@ export class EndpointLifecycle {
   }
 
   /** Kills the compute and deletes its files. The caller must delete the endpoint's row. */
-  destroyCompute(endpointId: string): Promise<void> {
+  destroyCompute(endpointId: string, keepsUnlogged = false): Promise<void> {
     this.#starting.delete(endpointId);
     this.#stops.note(endpointId, 'command');
-    const killed = this.#locks.run(endpointId, () => this.#context.computes.kill(endpointId, true));
+    const killed = this.#locks.run(endpointId, () => this.#context.computes.kill(endpointId, true, keepsUnlogged));
     return killed.then(() => this.shardStarts.forget(endpointId));
   }
 
@@ -721,7 +725,7 @@ export class EndpointLifecycle {
       // Copy the branch's roles and databases from Postgres to the metadata one last time before the suspend. No new
       // client can connect and change them now.
       if (endpoint?.type === 'read_write') await this.#observer.refresh(endpoint.branch_id);
-      const nextJob = endpoint !== undefined && wakesForJobs(endpoint) ? await this.#readNextJob(endpoint) : {};
+      const nextJob = endpoint !== undefined && runsJobs(endpoint) ? await this.#readNextJob(endpoint) : {};
       this.#stops.note(endpointId, 'command');
       await computes.suspend(endpointId);
       return nextJob;

@@ -141,14 +141,13 @@ export function ownSettingsOf({ settings }: Pick<EndpointRow, 'settings'>): PgSe
   return (JSON.parse(settings) as { readonly pg_settings?: PgSettings | null }).pg_settings ?? {};
 }
 
-export function wakesForJobs(endpoint: Pick<EndpointRow, 'settings'>): boolean {
-  const settings = ownSettingsOf(endpoint);
-  return settings[WAKE_FOR_JOBS] === 'on' && settings[JOBS_DATABASE] !== undefined;
+export function runsJobs(endpoint: Pick<EndpointRow, 'settings'>): boolean {
+  return ownSettingsOf(endpoint)[JOBS_DATABASE] !== undefined;
 }
 
 /** Returns the column for an endpoint whose jobs may change, or have not been read yet. */
 export function unknownNextJob(endpoint: Pick<EndpointRow, 'settings'>): Pick<EndpointRow, 'next_job_at'> {
-  return { next_job_at: wakesForJobs(endpoint) ? 0 : null };
+  return { next_job_at: runsJobs(endpoint) ? 0 : null };
 }
 
 function isSetting(name: string): boolean {

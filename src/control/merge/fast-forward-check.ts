@@ -107,10 +107,27 @@ function rejectObstacles(
       'drop the slots, and resynchronise their subscribers afterwards',
     ],
     [own.enabledSubscriptions, `${name} has enabled subscriptions`, 'disable them, and enable them again afterwards'],
+    [
+      changedUnloggedTables(own, incoming),
+      `${name} has rows in unlogged tables whose names or columns would change`,
+      'truncate them, or merge without a fast-forward',
+    ],
   ];
   for (const [found, reason, nextStep] of candidates) {
     if (found.length > 0) throw refusalOf(plan, `${reason} (${found.slice(0, 10).join(', ')})`, nextStep);
   }
+}
+
+/** Returns the unlogged tables with rows that cannot be copied unchanged. They may have gained columns. */
+function changedUnloggedTables(own: ClusterInventory, incoming: ClusterInventory): string[] {
+  return own.databases.flatMap(({ name: database, unloggedTables }) => {
+    const others = incoming.databases.find(({ name }) => name === database)?.unloggedTables;
+    return unloggedTables.flatMap(({ schema, name, columns, isEmpty }) => {
+      const other = others?.find((each) => each.schema === schema && each.name === name);
+      const fits = isEmpty === true || columns?.every((column) => other?.columns?.includes(column));
+      return others === undefined || fits ? [] : `${schema}.${name}`;
+    });
+  });
 }
 
 /**

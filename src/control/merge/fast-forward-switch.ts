@@ -3,6 +3,7 @@
  *   1. Create an internal branch at the new contents.
  *   2. Give it the branch's passwords, sequence values and sequence range.
  *   3. Stop the branch's computes, and check that no transaction has ended or was prepared since the inspection.
+ *      Then copy the contents of its unlogged tables.
  *   4. Transaction: swap the timelines, make the internal branch the backup, and record the merge.
  *
  * A failure or crash before step 4 leaves only the internal branch, which is removed. Unlike a restore, a fast-forward
@@ -55,17 +56,22 @@ export async function switchContents(
   await endpoints.lifecycle.suspendIf(writer.id, () => Promise.resolve(true));
   await storage.endWrites(staged.timeline_id);
   endpoints.lifecycle.remove(writer);
-  const end = { timelineId: staged.timeline_id, lsn: await storage.headLsn(staged.timeline_id) };
   // Check for new writes to the target branch before stopping its computes. The check is repeated after the stop, but
   // failing early avoids disconnecting clients for a fast-forward that would be rejected anyway.
   await refuseWritten(parts, branch, inspection.head);
   const point = { branch: staged, keeper: staged, lsn: staged.ancestor_lsn, isHead: false };
   const sharedUntilUs = await endOfSharedHistoryUs(parts, branch, point);
+  let endLsn: Lsn | undefined;
+  // This runs again if an endpoint is created meanwhile.
   const check = async (): Promise<void> => {
     await storage.endWrites(branch.timeline_id);
-    await refusePrepared(parts, branch, await refuseWritten(parts, branch, inspection.head));
+    const lsn = await refuseWritten(parts, branch, inspection.head);
+    await refusePrepared(parts, branch, lsn);
+    if (endLsn === undefined) await copyUnlogged(parts, inspection, lsn, staged.id);
+    endLsn ??= await storage.headLsn(staged.timeline_id);
   };
   await endpoints.catalogSync.switchData(job, [branches.refuseReplaced(branch)], check, () => {
+    const end = { timelineId: staged.timeline_id, lsn: endLsn! };
     exchangeHidden(parts, branch, staged.id, backupName, sharedUntilUs);
     const ids = { ids_ahead: idsAhead, ids_apart: branch.ids_apart && idsAhead };
     metadata.update('branches', branch.id, { ...ids, passwords_lsn: end.lsn });
@@ -131,6 +137,32 @@ async function prepare(
     }
     return { counterparts, idsAhead };
   });
+}
+
+/** Gives the internal branch the unlogged rows and sequence values that the stopped branch has stored at `lsn`. */
+async function copyUnlogged(
+  { branches, endpoints, context }: MergeParts,
+  { head: { timelineId }, own, incoming }: Inspection,
+  lsn: Lsn,
+  stagedId: string,
+): Promise<void> {
+  const { metadata, merger, computes, storage } = context;
+  const databases = own.databases
+    .filter((each) => each.hasUnloggedSequences === true || each.unloggedTables.some(({ isEmpty }) => !isEmpty))
+    .flatMap(({ name }) => (incoming.databases.some((each) => each.name === name) ? name : []));
+  if (databases.length === 0) return;
+  using scope = branches.temporary.scope('fast_forward');
+  const copy = await branches.createAt({ timelineId, lsn }, scope.reserve());
+  const from = { ...endpoints.specs.forCopy(copy), unloggedFrom: { timelineId, isRequired: true } };
+  const to = endpoints.specs.forCopy(metadata.byId('branches', stagedId)!);
+  const { wakes } = endpoints.lifecycle;
+  try {
+    const copyRows = () => merger.copyUnlogged(from, to, databases);
+    await wakes.together(() => wakes.withMemory(from, () => wakes.withMemory(to, copyRows)));
+    await storage.endWrites(to.timelineId);
+  } finally {
+    for (const { endpointId } of [from, to]) await computes.kill(endpointId, true);
+  }
 }
 
 /**

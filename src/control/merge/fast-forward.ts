@@ -190,20 +190,13 @@ async function describeDatabases(parts: MergeParts, plan: Plan, inspection: Insp
       const what = `${kind.replace('_', ' ')} ${schema}.${table.name}${kind === 'column' ? `.${name}` : ''}`;
       return [{ kind: 'drop', table, message: `drops ${what}` }];
     });
-    const unlogged = (incoming.databases.find(({ name }) => name === database)?.unloggedTables ?? []).map(
-      (table): MergeWarning => ({
-        kind: 'delete',
-        table,
-        message: `empties unlogged table ${table.schema}.${table.name}`,
-      }),
-    );
     databases.push({
       database,
       baseLsn: parseLsn((await plan.baseOf(database)).base.lsn!),
       statements: [],
       tables: [],
       conflicts: [],
-      warnings: [...(databases.length === 0 ? ofCluster : []), ...drops, ...unlogged],
+      warnings: [...(databases.length === 0 ? ofCluster : []), ...drops],
       notes: [],
     });
   }

@@ -1,14 +1,15 @@
 /**
  * Makes pg_cron's jobs and scale to zero work together. pg_cron skips a run unless it was already running when the
- * minute began, so an endpoint with `WAKE_FOR_JOBS` is started ahead of its next job, and stays active until then.
+ * minute began, so an endpoint is started ahead of its next job, and stays active until then. That applies to default
+ * and protected branches, unless `WAKE_FOR_JOBS` decides otherwise.
  *
  * The time of that job is read when the endpoint is suspended, and stored in `next_job_at`. Whenever it may be wrong,
  * as after a crash or a restore, the column says that a job is due. One start and suspend then correct it.
  */
-import { JOBS_DATABASE } from '../../api/settings/preload-libraries.ts';
+import { JOBS_DATABASE, WAKE_FOR_JOBS } from '../../api/settings/preload-libraries.ts';
 import type { ControlContext } from '../core/context.ts';
 import { preloadsScheduler } from '../endpoints/compute-specs.ts';
-import { ownSettingsOf, wakesForJobs } from '../endpoints/pg-settings.ts';
+import { ownSettingsOf } from '../endpoints/pg-settings.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { EndpointRow } from '../metadata/metadata.ts';
 
@@ -38,8 +39,9 @@ export class JobWakes {
     for (const [id, untilMs] of this.#neededUntilMs) if (untilMs <= nowMs) this.#neededUntilMs.delete(id);
     for (const [id, { atMs }] of this.#starts) if (nowMs - atMs > 2 * RETRY_MS_MAX) this.#starts.delete(id);
     if (disk?.level === 'exhausted') return;
-    for (const { id, project_id: projectId, next_job_at: dueMs } of this.#endpoints.records.dueBy(nowMs + LEAD_MS)) {
-      if (!this.#hasScheduler(projectId)) continue;
+    for (const endpoint of this.#endpoints.records.dueBy(nowMs + LEAD_MS)) {
+      const { id, project_id: projectId, next_job_at: dueMs } = endpoint;
+      if (!this.#wakesForJobs(endpoint) || !this.#hasScheduler(projectId)) continue;
       const last = this.#starts.get(id);
       const isRetry = last?.dueMs === dueMs;
       if (isRetry && nowMs < last.atMs + last.delayMs) continue;
@@ -61,7 +63,7 @@ export class JobWakes {
     const { id, type } = endpoint;
     const database = ownSettingsOf(endpoint)[JOBS_DATABASE];
     if (database === undefined || type !== 'read_write' || !this.#hasScheduler(endpoint.project_id)) return false;
-    const wakes = wakesForJobs(endpoint);
+    const wakes = this.#wakesForJobs(endpoint);
     const sample = await computes.activity(id, database).catch((error: unknown) => {
       log.debug({ endpointId: id, err: error }, 'could not read the scheduled jobs of a compute');
       return undefined;
@@ -71,6 +73,13 @@ export class JobWakes {
     const isNear = nextInMs <= MARGIN_MS + (wakes ? LEAD_MS : 0);
     if (isNear || (wakes && hasInterval)) this.#neededUntilMs.set(id, now() + (isNear ? nextInMs : LEAD_MS));
     return isStarting || this.isKnownToBeNeeded(id) || sample.clientCount > 0;
+  }
+
+  #wakesForJobs(endpoint: EndpointRow): boolean {
+    const setting = ownSettingsOf(endpoint)[WAKE_FOR_JOBS];
+    if (setting !== undefined) return setting === 'on';
+    const branch = this.#context.metadata.byId('branches', endpoint.branch_id)!;
+    return branch.is_default === 1 || branch.protected === 1;
   }
 
   /** Without the library, the jobs stay in their table but do not run. Their time is kept for when it returns. */

@@ -10,6 +10,7 @@ import { requireAllowed } from '../core/branch-traits.ts';
 import type { ControlContext } from '../core/context.ts';
 import { preloadLibrariesOf } from '../endpoints/compute-specs.ts';
 import { refusePgVersion } from '../projects/projects.ts';
+import { clusterVersionObstacle } from '../metadata/settings.ts';
 import { hasShardHistory } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import type { BuildChange } from './build-differences.ts';
@@ -88,7 +89,12 @@ export async function rejectObstacles(
     );
   };
   const missingLibraries = preloadLibraries.filter((name) => !libraries.some((each) => each.name === name));
+  const tooOld = clusterVersionObstacle(metadata);
   const obstacles = [
+    ...naming(
+      tooOld === undefined ? [] : inventory.unloggedTables,
+      (names) => `it would lose the rows of unlogged tables (${names}), because ${tooOld}`,
+    ),
     // Check that the old Postgres version has the extensions too, because it needs them to dump the schema.
     ...(from === to ? [] : await missingExtensions(from, fromBuild)),
     ...(await missingExtensions(to, toBuild)),
@@ -168,8 +174,8 @@ export function warningsOf(upgrade: Upgrade, inventory?: UpgradeInventory): stri
 export function lossesOf(upgrade: Upgrade, inventory: UpgradeInventory): string[] {
   return [
     ...naming(
-      inventory.unloggedTables,
-      (names) => `unlogged tables become empty (${names}); to keep the rows, run ALTER TABLE … SET LOGGED first`,
+      upgrade.isStranded ? inventory.unloggedTables : [],
+      (names) => `unlogged tables (${names}) are empty afterwards, unless the branch's last stop has stored them`,
     ),
     ...naming(
       inventory.logicalSlots,

@@ -21,6 +21,8 @@ import { rejection, rejectObstacles, roleWarningsOf, type Upgrade } from './upgr
 import type { TemporaryScope } from '../branches/temporary-branches.ts';
 import { branchPointOf } from '../metadata/branch-versions.ts';
 
+type Unlogged = Pick<ComputeSpec, 'unloggedFrom'>;
+
 export interface UpgradedCopy {
   readonly id: string;
   readonly notes: readonly string[];
@@ -84,10 +86,14 @@ export class UpgradedCopies implements Disposable {
    * Throws if the branch's data at `point` cannot be upgraded, and otherwise runs `use` with a compute of the old
    * Postgres version. Its internal branch keeps the history at `point` readable until this object is disposed.
    */
-  async inspectSource(point: BranchPoint, use?: (spec: ComputeSpec) => Promise<unknown>): Promise<void> {
+  async inspectSource(
+    point: BranchPoint,
+    use?: (spec: ComputeSpec) => Promise<unknown>,
+    unlogged?: Unlogged,
+  ): Promise<void> {
     const { context, branches } = this.#parts;
     const source = await branches.createAt(point, this.#scope.reserve());
-    const spec = this.#specOf(source);
+    const spec = { ...this.#specOf(source), ...unlogged };
     await this.#withCompute(spec, async () => {
       await this.#accept(await context.computeAdmin.upgradeInventory(spec.endpointId));
       await use?.(spec);
@@ -109,14 +115,16 @@ export class UpgradedCopies implements Disposable {
     const { metadata, storage, computes, computeAdmin } = this.#parts.context;
     const { from, method, fromBuild, toBuild, differences } = this.#upgrade;
     const copy = this.#insert(point);
-    const spec = this.#specOf(copy);
+    const unlogged = this.#unloggedAt(point);
+    const spec = { ...this.#specOf(copy), ...(method === 'reindex' && unlogged) };
     const { tenantId, timelineId, pgVersion } = spec;
     const timeline = { tenantId, timelineId, pgVersion, ancestor: point };
+    const upgrade = { ...timeline, ...unlogged, fromBuild, toBuild, signal: job.signal };
     await job.step('copy');
     let notes: readonly string[] = [];
     if (method === 'dump') await this.#dump(job, point, copy, true);
     else if (method === 'reindex') await storage.createTimeline(timeline);
-    else ({ notes } = await storage.upgrades!.createTimeline({ ...timeline, fromBuild, toBuild, signal: job.signal }));
+    else ({ notes } = await storage.upgrades!.createTimeline(upgrade));
     await job.step('finish');
     await this.#withCompute(spec, async () => {
       if (method === 'reindex' || (method === 'pg_upgrade' && differences.losesLz4)) await this.#checkBuild(job, spec);
@@ -153,6 +161,12 @@ export class UpgradedCopies implements Disposable {
     await rejectObstacles(this.#parts.context, this.#upgrade, inventory);
     this.#extensions = inventory.extensions;
     this.roleWarnings = roleWarningsOf(this.#upgrade, inventory);
+  }
+
+  /** Only an upgrade in place has stopped the branch, and keeps its unlogged tables. */
+  #unloggedAt({ timelineId }: BranchPoint): Unlogged {
+    const { branch, isStranded } = this.#upgrade;
+    return this.#result === branch ? { unloggedFrom: { timelineId, isRequired: !isStranded } } : {};
   }
 
   async #onNewBuild<T>(point: BranchPoint, use: (spec: ComputeSpec) => Promise<T>): Promise<T> {
@@ -207,7 +221,8 @@ export class UpgradedCopies implements Disposable {
     await storage.createTimeline({ tenantId, timelineId, pgVersion, ancestor });
     try {
       const copyFrom = (from: ComputeSpec) => wakes.withMemory(to, () => merger.copySchema(from, to, withData));
-      await this.inspectSource(point, (from) => this.#until(job, [from, to], copyFrom(from)));
+      const unlogged = withData ? this.#unloggedAt(point) : {};
+      await this.inspectSource(point, (from) => this.#until(job, [from, to], copyFrom(from)), unlogged);
       await storage.endWrites(timelineId);
     } finally {
       await computes.kill(to.endpointId, true);

@@ -21,7 +21,7 @@ const PREFIX = 'outdated-indexes-';
  */
 const INDEXES = `SELECT format('%I.%s', current_database(), indexrelid::regclass)
   FROM pg_index JOIN pg_class AS c ON c.oid = indexrelid JOIN pg_am AS am ON am.oid = relam
-  WHERE amname = 'btree' AND relkind = 'i' AND relpersistence = 'p' AND indnatts = indnkeyatts
+  WHERE amname = 'btree' AND relkind = 'i' AND relpersistence <> 't' AND indnatts = indnkeyatts
     AND EXISTS (SELECT FROM pg_opclass WHERE oid = ANY (indclass) AND opcintype = 'bpchar'::regtype)`;
 
 /**

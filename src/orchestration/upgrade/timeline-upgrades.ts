@@ -12,7 +12,8 @@ import { randomBytes } from 'node:crypto';
 import { existsSync } from 'node:fs';
 import { readFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import type { Basebackup } from '../../api/basebackup.ts';
+import { type Basebackup, withRelationList, withSavedUnlogged } from '../../api/basebackup.ts';
+import { type SavedUnlogged, savedUnloggedOf } from '../../api/files/saved-unlogged.ts';
 import { REINDEX_FOR_ICU } from '../../api/settings/upgrade-notes.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
 import type { PgBuildName } from '../../api/settings/pg-builds.ts';
@@ -109,10 +110,10 @@ export class LocalUpgrades implements TimelineUpgrades {
       await pageserver.waitStored(timelineId);
       return { startLsn: existing.startLsn, notes: [] };
     }
-    const report = await this.#upgrade(timeline, (workDir) =>
+    const report = await this.#upgrade(timeline, (workDir, unlogged) =>
       pageserver.importUpgrade({
         ...{ tenantId, timelineId, ancestorTimelineId: ancestor.timelineId, ancestorLsn: ancestor.lsn },
-        ...{ oldDirectory: join(workDir, 'old'), newDirectory: join(workDir, 'new') },
+        ...{ oldDirectory: join(workDir, 'old'), newDirectory: join(workDir, 'new'), unlogged },
       }),
     );
     return { ...report, startLsn: (await pageserver.timelineStatus(timelineId)).startLsn };
@@ -124,18 +125,21 @@ export class LocalUpgrades implements TimelineUpgrades {
     await this.#cleanups;
   }
 
-  async #upgrade(request: UpgradeRequest, use: (workDir: string) => Promise<void>): Promise<UpgradeReport> {
+  async #upgrade(
+    request: UpgradeRequest,
+    use: (workDir: string, unlogged?: SavedUnlogged) => Promise<void>,
+  ): Promise<UpgradeReport> {
     const { pageserver, log } = this.#options;
     const source = await pageserver.timelineStatus(request.ancestor.timelineId);
     const cleanup = new Cleanup();
     const work = async () => {
       const run = await this.#prepare(request, source.pgVersion, cleanup);
       const startMs = performance.now();
-      await this.#writeDirectories(run, request);
+      const unlogged = await this.#writeDirectories(run, request);
       const writtenMs = performance.now();
       await runPgUpgrade(run);
       const upgradedMs = performance.now();
-      await use(run.workDir);
+      await use(run.workDir, unlogged);
       const stepsMs = [writtenMs - startMs, upgradedMs - writtenMs, performance.now() - upgradedMs].map(Math.round);
       log.info({ timelineId: source.timelineId, pgVersion: request.pgVersion, stepsMs }, 'pg_upgrade finished');
       return { notes: await notesOf(run) };
@@ -168,17 +172,17 @@ export class LocalUpgrades implements TimelineUpgrades {
     return { launch, workDir, old, new: target, user, adminPassword, serverEnv, signal };
   }
 
-  async #writeDirectories(run: PgUpgradeOptions, { ancestor }: UpgradeRequest): Promise<void> {
+  /** Resolves to the unlogged relations that have their data in the old directory. */
+  async #writeDirectories(
+    run: PgUpgradeOptions,
+    { ancestor, unloggedFrom }: UpgradeRequest,
+  ): Promise<SavedUnlogged | undefined> {
     const { pageserver, runDir } = this.#options;
     const { workDir, user, adminPassword, serverEnv: env, signal } = run;
     const staging = join(workDir, 'old');
-    const basebackup = await pageserver.basebackup(
-      ancestor.timelineId,
-      ancestor.lsn,
-      BASEBACKUP_TIMEOUT_MS,
-      signal,
-      true,
-    );
+    const stored = await pageserver.basebackup(ancestor.timelineId, ancestor.lsn, BASEBACKUP_TIMEOUT_MS, signal, true);
+    const unlogged = unloggedFrom && savedUnloggedOf(stored, unloggedFrom);
+    const basebackup = withRelationList(withSavedUnlogged(stored, unlogged));
     const configure = (side: 'old' | 'new'): void => {
       const settings = serverSettings(run[side].server.pgVersion, basebackup, countOrigins(staging));
       writeOwned(user, join(workDir, side, 'postgresql.conf'), encodeSettings(settings));
@@ -198,6 +202,7 @@ export class LocalUpgrades implements TimelineUpgrades {
     const target = { installation: run.new.server, user, runDir, adminPassword, env, launcher: run.launch.launcher };
     await allDone([runInitdb(target, workDir, join(workDir, 'new')), writeOld()]);
     configure('new');
+    return unlogged;
   }
 
   async #programs(pgVersion: number, pgBuild: PgBuildName): Promise<UpgradePrograms> {

@@ -14,6 +14,7 @@ import { closeSync, existsSync, openSync, readFileSync, readSync, readdirSync, s
 import { join } from 'node:path';
 import { setImmediate as turn } from 'node:timers/promises';
 
+import type { SavedFork } from '../../api/files/saved-unlogged.ts';
 import { encodeControlFile } from '../../postgres/control-file.ts';
 import type { ControlFile } from '../../postgres/control-file.ts';
 import { writeLsn } from '../../postgres/lsn.ts';
@@ -72,6 +73,8 @@ export interface ImportOptions {
     readonly clock: ClockState;
     /** Returns true if, in a major upgrade, this relation file's pages are inherited from the ancestor timeline. */
     readonly hasFile: (path: string) => boolean;
+    /** Returns true if this fork of an unlogged relation keeps its data. `path` is its first file. */
+    readonly keepsUnlogged: (fork: SavedFork, path: string) => boolean;
   };
 }
 
@@ -167,7 +170,10 @@ async function putRelations(
   const { pgVersion, controlFile } = cluster;
   const hasChecksums = controlFile.dataChecksumVersion !== 0;
   const forks: ForkFiles[] = [];
-  for (const { spc, db } of databases) forks.push(...listForks(dataDir, databasePath(spc, db, pgVersion)));
+  const keepsUnlogged = (fork: ForkFiles): boolean =>
+    ancestor?.keepsUnlogged(fork, relationSegmentPath({ ...fork, segment: 0 }, pgVersion)) === true;
+  for (const { spc, db } of databases)
+    forks.push(...listForks(dataDir, databasePath(spc, db, pgVersion), keepsUnlogged));
   for (const { spc, db, rel, fork, blocks } of forks) {
     sink.put(relationSizeKey(spc, db, rel, fork), u32(blocks));
   }
@@ -198,8 +204,8 @@ async function putRelations(
   }
 }
 
-/** Returns the relation forks in a directory, sorted. For unlogged relations, only the init fork is included. */
-function listForks(dataDir: string, directory: string): ForkFiles[] {
+/** Returns the relation forks in a directory, sorted. Unlogged relations have their init fork, and those to keep. */
+function listForks(dataDir: string, directory: string, keepsUnlogged: (fork: ForkFiles) => boolean): ForkFiles[] {
   const forks = new Map<string, ForkFiles>();
   const unlogged = new Set<number>();
   for (const name of readdirSync(join(dataDir, directory))) {
@@ -218,7 +224,7 @@ function listForks(dataDir: string, directory: string): ForkFiles[] {
   }
   for (const fork of forks.values()) assertWhole(directory, fork);
   return [...forks.values()]
-    .filter(({ rel, fork }) => fork === FORK_INIT || !unlogged.has(rel))
+    .filter((each) => each.fork === FORK_INIT || !unlogged.has(each.rel) || keepsUnlogged(each))
     .sort((a, b) => compareKeys(sizeKey(a), sizeKey(b)));
 }
 

@@ -6,11 +6,16 @@
  * - Everything else in the new directory is stored: catalogs, sequences, SLRUs, filenode maps and the control file.
  * - A key of the ancestor that the new directory lacks gets a tombstone. Blocks need none, because a fork's size key
  *   decides which of them exist.
+ * - Unlogged relations keep the data that the ancestor's last shutdown has stored, if the request lists them.
  */
 
 import { statSync } from 'node:fs';
 import { join } from 'node:path';
+import { encodeFile } from '../../api/files/decoding-files.ts';
+import { encodeSavedUnlogged, nameOf, type SavedFork } from '../../api/files/saved-unlogged.ts';
+import type { ImportUpgradeRequest } from '../../api/pageserver.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
+import { decodingKeyOf } from '../ingest/decoding-files.ts';
 import { compareKeys, type Key, KEY_KIND, prefixRange } from '../key.ts';
 import type { ImportTarget } from '../store/import-target.ts';
 import { Indexed } from '../timeline/indexed-timeline.ts';
@@ -42,7 +47,7 @@ export function replacedState(ancestor: Timeline, lsn: Lsn): ReplacedState {
 }
 
 export async function importUpgrade(
-  directories: UpgradeDirectories,
+  request: UpgradeDirectories & Pick<ImportUpgradeRequest, 'timelineId' | 'unlogged'>,
   { keys, clock }: ReplacedState,
   target: ImportTarget,
   signal: AbortSignal,
@@ -57,8 +62,22 @@ export async function importUpgrade(
     },
     drain: () => target.drain(),
   };
-  const ancestor = { clock, hasFile: (path: string) => isLinked(directories, path) };
-  await importDataDirectory(directories.newDirectory, sink, { ancestor, signal });
+  const { timelineId, unlogged } = request;
+  const hasFile = (path: string): boolean => isLinked(request, path);
+  const stored = new Set(unlogged?.forks.map((each) => `${nameOf(each)}/${each.fork}`));
+  const forks: SavedFork[] = [];
+  // pg_upgrade writes sequences anew. A linked file that the ancestor has not stored is a copy of an old init fork.
+  const keepsUnlogged = (fork: SavedFork, path: string): boolean => {
+    const isKept = unlogged !== undefined && (stored.has(`${nameOf(fork)}/${fork.fork}`) || !hasFile(path));
+    if (isKept) forks.push(fork);
+    return isKept;
+  };
+  const ancestor = { clock, hasFile, keepsUnlogged };
+  const { lsn } = await importDataDirectory(request.newDirectory, sink, { ancestor, signal });
+  if (unlogged !== undefined) {
+    const file = encodeSavedUnlogged(timelineId, lsn, { ...unlogged, forks });
+    sink.put(decodingKeyOf(file.path, 0), encodeFile(file));
+  }
   for (const key of keys.slice(next)) target.remove(key);
 }
 

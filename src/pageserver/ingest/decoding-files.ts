@@ -54,14 +54,14 @@ export function putDecodingFile(
   { offset, ...file }: Extract<Change, { kind: 'decoding-file' }>,
   lsn: Lsn,
 ): void {
-  const key = keyOf(file.path, offset);
+  const key = decodingKeyOf(file.path, offset);
   if (file.bytes.length > 0) return writer.put(key, lsn, encodeImage(encodeFile(file)));
   for (const [piece] of writer.scan(prefixRange(key.kind, key.spc, key.db, key.rel))) {
     writer.put(piece, lsn, encodeTombstone());
   }
 }
 
-function keyOf(path: string, offset: number): Key {
+export function decodingKeyOf(path: string, offset: number): Key {
   const hash = createHash('sha256').update(path).digest();
   return decodingFileKey(hash.readUInt32LE(0), hash.readUInt32LE(4), hash.readUInt32LE(8), offset);
 }

@@ -34,7 +34,7 @@ const SCOPES = {
   lsnForTimestamp: CONTROL,
   timestampOfLsn: CONTROL,
   lastCommitLsn: CONTROL,
-  getPages: CONTROL,
+  getPages: TIMELINE_READERS,
   setRetention: CONTROL,
   collectGarbage: CONTROL,
   changes: CONTROL,

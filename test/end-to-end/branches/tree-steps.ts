@@ -24,7 +24,7 @@ interface Branch {
   replica?: Endpoint;
   /** Start time of the postmaster that the last session connected to. */
   startedAt?: string;
-  /** True if the branch's next compute starts without a cache. The test then expects the unlogged table to be empty. */
+  /** True if the branch is new or has crashed. The test then expects the unlogged table to be empty. */
   isCold: boolean;
 }
 
@@ -169,8 +169,7 @@ export class RandomTree {
     return this.#world.session(branch.primary, async (client) => {
       const startedAt = await valueOf(client, 'SELECT pg_postmaster_start_time()::text');
       const unlogged = branch.contents.tables.find(({ kind }) => kind === 'unlogged')!;
-      // After a restart, accept an empty unlogged table. Its rows exist only in the compute's kept cache, which the
-      // platform can delete at any time.
+      // After a restart, accept an empty unlogged table, because the compute may have been stopped uncleanly.
       const isLost = async (): Promise<boolean> =>
         !(await valueOf<boolean>(client, `SELECT EXISTS (TABLE ${unlogged.name})`));
       if (branch.isCold || (startedAt !== branch.startedAt && (await isLost()))) unlogged.rows = new Map();
@@ -433,7 +432,6 @@ export class RandomTree {
 
   async #suspend(branch: Branch, cache: 'keep cache' | 'drop cache'): Promise<void> {
     await this.#world.suspend(branch.primary, cache);
-    if (cache === 'drop cache') branch.isCold = true;
   }
 
   async #kill(branch: Branch): Promise<void> {

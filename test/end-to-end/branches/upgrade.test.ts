@@ -33,7 +33,8 @@ const FIXTURE = `
   CREATE MATERIALIZED VIEW total AS SELECT sum(price) FROM items;
   GRANT SELECT ON items TO clerk WITH GRANT OPTION; SET ROLE clerk; GRANT SELECT ON items TO guest; RESET ROLE;
   SELECT lo_from_bytea(4711, convert_to(repeat('large', 9000), 'UTF8'));
-  CREATE TABLE commits (id int PRIMARY KEY); CREATE UNLOGGED TABLE scratch AS SELECT 1 AS id;
+  CREATE TABLE commits (id int PRIMARY KEY);
+  CREATE UNLOGGED TABLE scratch (id serial PRIMARY KEY); INSERT INTO scratch DEFAULT VALUES;
   CREATE PUBLICATION everything FOR TABLE items;
   CREATE TABLE ddl (tag text);
   CREATE FUNCTION log_ddl() RETURNS event_trigger
@@ -178,13 +179,12 @@ function describeUpgrade(from: number, to: number, method: UpgradeMethod, option
       const uris = [uri, pooled, (await call<{ uri: string }>('GET', `/connection_uri?${query}`)).uri];
       for (const each of uris) assert.equal(await sql(MAJOR, each), `${from}`);
       const upgrade = `branches upgrade main --to ${to} --preserve-under-name old --yes${flag}`;
-      await assert.rejects(cli(upgrade), /unlogged tables become empty.*repeat the command with --accept-loss/s);
       const { result, sessionCount } = await whileWriting(project, () => cli(`${upgrade} --accept-loss`));
       assert.equal(sessionCount, 2);
-      assert.match(result.stderr, /unlogged tables become empty \(stratadb.public.scratch\)/);
       assert.match(result.stdout, /to undo +strata branches restore main old/);
       for (const each of uris) assert.equal(await sql(`${MAJOR}; ${CONTENTS}`, each), `${to}\n${contents}`);
-      assert.equal(await sql('TABLE scratch'), '');
+      const scratch = 'SET enable_seqscan = off; INSERT INTO scratch DEFAULT VALUES; TABLE scratch ORDER BY id';
+      assert.equal(await sql(scratch), '1\n2');
       assert.equal(await sql('SELECT ascii(word) FROM words', inLatin(uri)), '233');
       assert.equal(await sql('SHOW work_mem', uri.replace(/\/\/.*@/, '//clerk:clerk@')), '9MB');
       assert.deepEqual(await project.versions(), { main: to, try: to, old: from });

@@ -24,7 +24,7 @@ test('a due job wakes its endpoint after a restart of the control plane', option
   const uri = created.connection_uris[0].connection_uri;
   const isIn = (state: string) => async () =>
     (await cluster.api<{ endpoint: { current_state: string } }>('GET', path)).endpoint.current_state === state;
-  const pgSettings = { 'cron.database_name': 'stratadb', 'strata.wake_for_jobs': 'on' };
+  const pgSettings = { 'cron.database_name': 'stratadb' };
   await cluster.api('PATCH', path, { endpoint: { settings: { pg_settings: pgSettings }, suspend_timeout_seconds: 1 } });
   // The first minute that is at least 40 seconds away.
   await cluster.sql(

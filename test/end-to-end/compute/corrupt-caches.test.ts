@@ -232,7 +232,7 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
     await assertStorageIsIntact();
   });
 
-  test('a kept cache is rebuilt with empty unlogged tables if their files cannot be verified', async () => {
+  test('unlogged tables come from storage if their files in a kept cache cannot be verified', async () => {
     const corruptions: ((instance: string, scratch: string) => void)[] = [
       (instance, scratch) => truncateSync(join(instance, scratch), BLOCK_SIZE),
       (instance) => truncateSync(join(instance, 'manifest.json'), 100),
@@ -251,7 +251,7 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
       const scratch = await pathOf('scratch');
       corrupt(await suspend(), scratch);
       assert.equal(await platform.psql(NOTES), notes, String(corrupt));
-      assert.equal(await platform.psql(SCRATCH), '0\n0', String(corrupt));
+      assert.equal(await platform.psql(SCRATCH), '2000\n2000', String(corrupt));
     }
   });
 
@@ -278,8 +278,6 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
 
   test('a kept cache from an earlier Strata release is reused only for its unlogged tables', async () => {
     await platform.psql('TRUNCATE scratch');
-    // Start the compute without a cache, which resets the unlogged table's indexes to copies of their init forks. The
-    // insert then writes to those fresh copies.
     await dropCaches();
     await platform.psql('INSERT INTO scratch SELECT n, point(n, n) FROM generate_series(1, 2000) AS n');
     await updateNotes();
@@ -287,7 +285,8 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
     const instance = await suspend();
     const unloggedLsnOf = (directory: string) => decodeControlFile(readFileSync(controlFileOf(directory))).unloggedLsn;
     const unloggedLsn = unloggedLsnOf(instance);
-    writeFileSync(join(cacheDir, CACHE_FILE), JSON.stringify({ ...readCacheMark(cacheDir), manifestCrc: undefined }));
+    const mark = { ...readCacheMark(cacheDir), manifestCrc: undefined, isUnloggedStored: undefined };
+    writeFileSync(join(cacheDir, CACHE_FILE), JSON.stringify(mark));
     for (const name of ['manifest.json', 'pages.map.checksums', SIZES_FILE])
       rmSync(join(instance, name), { recursive: true });
     change(join(instance, table), (bytes) => bytes.fill(0));

@@ -119,8 +119,10 @@ suite('a host that is short of memory or disk suspends computes and evicts cache
       return Math.abs(caches.shared_size + caches.private_size - diskBytes()) < MB && diskBytes() <= 256 * MB;
     };
     await waitUntil(isCounted, 'the caches fit, and their reported size is that of the files');
+    const hasCache = ({ endpointId }: typeof b) => readCacheMark(join(cacheDir, '..', endpointId)) !== undefined;
+    assert.deepEqual([b, c].map(hasCache), [false, true]);
     const rows = 'SELECT count(*) FROM scratch UNION ALL SELECT count(*) FROM t';
-    assert.deepEqual([await platform.psql(rows, b.uri), await platform.psql(rows, c.uri)], ['0\n2', '1\n1']);
+    assert.deepEqual([await platform.psql(rows, b.uri), await platform.psql(rows, c.uri)], ['1\n2', '1\n1']);
     assert.match((await platform.cli(['storage'])).stdout, /^compute caches .* of 256 MB \(.* shared, .* private\)$/m);
   });
 

@@ -75,6 +75,49 @@ describe('sequences, free space maps and statistics survive compute restarts', (
     await suspend();
     await platform.cli(['branches', 'create', '--name', 'later']);
     assert.equal(await platform.psql("SELECT nextval('numbers')", await connectionStringOf('later')), '3');
+    await platform.cli(['endpoints', 'suspend', 'later']);
+  });
+
+  test('unlogged tables and sequences keep their contents over every clean stop, but not over a crash', async () => {
+    const fill = (from: number, to: number) =>
+      `INSERT INTO loose SELECT n, point(n, n), repeat('x', 200) FROM generate_series(${from}, ${to}) AS n`;
+    await platform.psql(`CREATE UNLOGGED SEQUENCE tickets;
+      CREATE UNLOGGED TABLE loose (n int PRIMARY KEY, place point, pad text) WITH (autovacuum_enabled = off);
+      CREATE INDEX ON loose USING gist (place); CREATE INDEX ON loose USING hash (n); ${fill(1, 5000)}`);
+    const contents = `SELECT count(*), md5(string_agg(loose::text, '' ORDER BY n)) FROM loose;
+      SELECT last_value FROM tickets; SET enable_seqscan = off;
+      SELECT count(*) FROM loose WHERE place <@ box '(0,0),(9999,9999)';
+      SELECT sum((SELECT count(*) FROM loose WHERE n = wanted)) FROM generate_series(1, 6000) AS wanted`;
+    const keepsOver = async (stop: () => Promise<unknown>, ...changes: string[]): Promise<void> => {
+      for (const change of changes) await platform.psql(change);
+      const expected = await platform.psql(contents);
+      await stop();
+      assert.equal(await platform.psql(contents), expected, changes.join());
+    };
+    await keepsOver(startFromNothing, `SELECT nextval('tickets') FROM generate_series(1, 3)`);
+
+    const lsn = await platform.psql('SELECT pg_current_wal_lsn()');
+    await platform.psql(`UPDATE loose SET pad = 'y' WHERE n = 7`);
+    await keepsOver(suspend);
+    const written = Number(await platform.psql(`SELECT pg_current_wal_lsn() - '${lsn}'`));
+    assert(written < 600_000, `a suspend has stored ${written} bytes for one changed row`);
+    await keepsOver(startFromNothing, 'DELETE FROM loose WHERE n > 100', 'VACUUM loose', fill(4000, 5500));
+
+    await suspend();
+    await platform.cli(['branches', 'create', '--name', 'empty']);
+    assert.equal(await platform.psql('SELECT count(*) FROM loose', await connectionStringOf('empty')), '0');
+    await platform.cli(['branches', 'delete', 'empty', '--yes']);
+    await platform.psql('SELECT FROM loose LIMIT 1');
+    const { pid } = platform.postmasters().find(({ dataDir }) => dataDir.includes(endpointId))!;
+    kill(pid);
+    await waitUntil(() => !isAlive(pid), 'the postmaster is gone');
+    assert.equal(await platform.psql('SELECT count(*) FROM loose'), '0');
+    // The indexes now consist of their init forks, most pages of which this insert does not read.
+    await waitUntil(() => platform.postmasters().length === 1, 'only the first branch is running');
+    await platform.psql(fill(1, 1));
+    await startFromNothing();
+    await keepsOver(startFromNothing, fill(2, 300));
+    assert.match(await platform.psql(contents), /^300\|\w+\n1\n300\n300$/);
   });
 
   async function connectionStringOf(branch: string): Promise<string> {

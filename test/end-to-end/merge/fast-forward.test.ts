@@ -123,6 +123,30 @@ test('after a fast-forward, both branches keep disjoint sequences and merge both
   }
 });
 
+test('a fast-forward keeps the unlogged rows of its target, or is rejected', async () => {
+  await branches.run(
+    'main',
+    `CREATE TABLE users (id int PRIMARY KEY); INSERT INTO users VALUES (1), (2);
+     CREATE UNLOGGED TABLE carts (id serial PRIMARY KEY, user_id int REFERENCES users, note text);
+     INSERT INTO carts (user_id, note) VALUES (1, 'tea'), (2, 'milk')`,
+  );
+  await platform.cli(['branches', 'create', 'wider']);
+  branches = await MergedBranches.of(platform);
+  await branches.run('wider', 'ALTER TABLE carts RENAME note TO remark; DELETE FROM users WHERE id = 2');
+  await refused(
+    'wider',
+    { fast_forward: true },
+    /unlogged tables whose names or columns would change \(public.carts\)/,
+  );
+  await branches.run('wider', 'ALTER TABLE carts RENAME remark TO note; ALTER TABLE carts ADD size int DEFAULT 3');
+  await refused('wider', { fast_forward: true }, /could not keep the rows of unlogged tables.*foreign key/);
+  await branches.run('main', 'DELETE FROM carts WHERE user_id = 2');
+  await fastForward('wider');
+  const added = `INSERT INTO carts (user_id) VALUES (1); SELECT id > 2, note, size FROM carts ORDER BY id`;
+  assert.equal(await branches.run('main', added), 'f|tea|3\nt||3');
+  await branches.run('main', 'DROP TABLE carts, users');
+});
+
 test('a fast-forward is rejected if the target has changes that a diff does not show', async () => {
   await branches.create('blocked');
   await branches.run('blocked', 'CREATE TABLE blocked ()');

@@ -419,7 +419,7 @@ static int repair(int fd, uint32_t block, uint64_t slot, uint64_t found_lsn)
 	static uint8_t page[PAGE_SIZE_BYTES] __attribute__((aligned(4096)));
 	const struct file_key *key = &open_files[fd].key;
 	if (key->db != 0 && key->fork != INIT_FORK && grow_is_unlogged(key->db, key->rel))
-		return fail_read(key, block, ", and storage has no copy of an unlogged relation: truncate or reindex it");
+		return fail_read(key, block, ", and belongs to an unlogged relation: truncate or reindex it");
 	uint64_t lsn = clean_lsn() > map_use->kept_lsn ? clean_lsn() : map_use->kept_lsn;
 	/*
 	 * Do not refetch a page that has changed since the compute started, because storage may have an older version. Both

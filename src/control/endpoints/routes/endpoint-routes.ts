@@ -85,7 +85,7 @@ export function registerEndpoints({ serve, show, control }: ApiScope): void {
     // Like Neon, respond with 204 if the endpoint does not exist.
     if (endpoint?.project_id !== project.id) return reply.code(204).send();
     endpoints.shards.rejectNeeded(endpoint);
-    const removal = endpoints.lifecycle.remove(endpoint);
+    const removal = endpoints.lifecycle.remove(endpoint, { keepsBranch: true });
     const change = changed(removal.endpoint, [removal.operationId]);
     await control.shards.matchEndpoints(context.metadata.byId('branches', endpoint.branch_id)!);
     return change;
