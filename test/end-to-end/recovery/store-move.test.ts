@@ -1,17 +1,21 @@
 /** Tests `strata object-store move`, scheduled drills, and the report of the copies. */
 import assert from 'node:assert/strict';
 import { chmodSync, existsSync, mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { mkdtempDisposable } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
+import { FOLLOW_METHODS } from '../../../src/api/follow/follower.ts';
+import type { Follow } from '../../../src/api/v2/follow/follows.ts';
 import type { CopyReport } from '../../../src/api/v2/storage.ts';
 import { noMinio } from '../../clients/programs.ts';
 import { slow } from '../../extent.ts';
 import { runCommand } from '../../harness/cli.ts';
 import { TestCluster } from '../../harness/cluster.ts';
+import { FollowedSource } from '../../harness/follow/followed-source.ts';
 import { QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { startMinio } from '../../object-store/s3-servers.ts';
-import { failure } from '../follow/followed-platform.ts';
+import { failure, FollowedProject } from '../follow/followed-platform.ts';
 
 const TIMEOUT_MS = 180_000;
 
@@ -137,6 +141,49 @@ test('a move outlasts its services, keeps the backups, and retires a directory',
   const backups = async () => (await copies()).copies.find(({ kind }) => kind === 'scheduled_backup')!;
   await waitUntil(async () => (await backups()).problem === undefined, 'the backups continue', TIMEOUT_MS);
   await steps.recover(url);
+});
+
+test('a move uses new credentials, under a bulk load and beside follows', slow(noMinio), async (context) => {
+  const minio = await startMinio();
+  context.after(() => minio.stop());
+  await using source = await FollowedSource.create();
+  await using files = await mkdtempDisposable(join(tmpdir(), 'strata-credentials-'));
+  const env = { AWS_SHARED_CREDENTIALS_FILE: join(files.path, 'credentials'), AWS_EC2_METADATA_DISABLED: 'true' };
+  const { root, platform, copies, ...steps } = await setUp(context, () => [], env);
+  const url = `s3://${minio.bucket}/data?endpoint=${minio.endpoint}`;
+  await source.sql('CREATE TABLE orders (id serial PRIMARY KEY)');
+  const follows: Follow[] = [];
+  for (const method of FOLLOW_METHODS) {
+    const args = ['--from', source.url(), '--name', method, '--method', method, '--accept-unlimited-wal'];
+    follows.push(await platform.cliJson(['follow', '--yes', ...args]));
+  }
+  const areFollowed = async (on: TestPlatform): Promise<void> => {
+    await source.sql('INSERT INTO orders DEFAULT VALUES');
+    const lsn = await source.sql('SELECT pg_current_wal_lsn()');
+    for (const follow of follows) await new FollowedProject(on, follow).applied(lsn);
+  };
+  await platform.cli(['backup', join(root, 'backup'), '--accept-unsaved-key']);
+  assert.match(await failure(platform.cli(['object-store', 'move', url])), /~\/\.aws\/credentials of the user/);
+  const { accessKeyId, secretAccessKey } = minio.credentials;
+  const profile = `[default]\naws_access_key_id=${accessKeyId}\naws_secret_access_key=${secretAccessKey}\n`;
+  writeFileSync(env.AWS_SHARED_CREDENTIALS_FILE, profile);
+
+  await platform.psql('CREATE TABLE bulk AS SELECT n, md5(n::text) FROM generate_series(1, 500000) n');
+  const load = 'INSERT INTO bulk SELECT n, md5(n::text) FROM generate_series(1, 1000000) n';
+  await steps.underWrites(() => Promise.all([platform.psql(load), platform.cli(['object-store', 'move', url])]));
+  await areFollowed(platform);
+  await waitUntil(() => isUploaded(copies), 'the bucket is current', TIMEOUT_MS);
+  minio.signal('SIGSTOP');
+  const { stdout } = await platform.cli(['status']).finally(() => minio.signal('SIGCONT'));
+  assert.match(stdout, /object store s3:.* it is unreachable/);
+  await waitUntil(() => isUploaded(copies), 'the bucket is current', TIMEOUT_MS);
+  const recovered = await steps.recover(url);
+  assert.equal(await recovered.psql('SELECT count(*) FROM bulk'), '1500000');
+  await areFollowed(recovered);
+  const key = join(platform.dataDir, 'recovery-key');
+  await runCommand(['recover', '--backup', join(root, 'backup'), '--key-file', key, '--data-dir', join(root, 'b')], {
+    ...process.env,
+  });
 });
 
 test('drills run on a schedule, and their results are reported', slow(), async (context) => {
