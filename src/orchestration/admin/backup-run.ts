@@ -9,7 +9,8 @@
  *   a later LSN than the captured one, such as a merge or the replacement of inherited passwords.
  * - Step 3: these timelines are now ahead of the cut, as after a crash. A further copy of the metadata shows whether a
  *   job has changed one of them meanwhile, of which the cut would know nothing. If so, that copy becomes the cut, and
- *   step 2 is repeated. Later branches do not matter, and those that were removed meanwhile are removed from the cut.
+ *   step 2 is repeated. That timeline is then captured and checked before all others, which takes only a moment. Later
+ *   branches do not matter, and those that were removed meanwhile are removed from the cut.
  * - Step 4: copy the remaining layers. Replace the older backup's indexes, metadata and secrets (backup-directory.ts),
  *   and delete unreferenced layers.
  *
@@ -35,12 +36,7 @@ import { STATE_FILE_NAME } from '../../control/metadata/metadata.ts';
 import { isObjectError } from '../../object-store/object-store.ts';
 import { type IndexName, INDEXES_PREFIX, indexObjectName } from '../../pageserver/remote/object-names.ts';
 import { decodeRemoteIndex, type RemoteIndex } from '../../pageserver/remote/remote-index.ts';
-import {
-  type IndexObject,
-  indexesInStore,
-  listIndexes,
-  newestIndex,
-} from '../../pageserver/remote/timeline-objects.ts';
+import { indexesInStore, listIndexes, newestIndex } from '../../pageserver/remote/timeline-objects.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import { BackupLayers, layersOf, sizeOf } from './backup-layers.ts';
 import type { BackupSource } from './backup-source.ts';
@@ -80,6 +76,10 @@ export class BackupRun {
   #cut: readonly BranchTimeline[] = [];
   /** The timelines that were captured after the cut, and that no later copy of the metadata has vouched for. */
   readonly #ahead = new Set<string>();
+  /** The timelines that a job has changed while they were ahead. */
+  readonly #contested = new Set<string>();
+  /** By the ID of each timeline that was ever captured. */
+  readonly #tenantIds = new Map<string, string>();
   /** Shard layout by timeline ID, from the cut. */
   #layouts = new Map<string, BranchTimeline['layout']>();
   #stored: StoredLayers | undefined;
@@ -113,18 +113,30 @@ export class BackupRun {
       return changed.size === 0;
     };
     this.#adopt(await this.#source.copyState(cutPath!));
-    await this.#takeTimelines();
+    await this.#takeTimelines(this.#lacking());
     await copyLayers();
     this.#adopt(await this.#source.copyState(cutPath!));
+    const moveCut = async (later: readonly BranchTimeline[]): Promise<void> => {
+      await rename(laterPath!, cutPath!);
+      this.#adopt(later);
+    };
     for (;;) {
-      await this.#takeTimelines();
+      const contested = this.#lacking().filter((id) => this.#contested.has(id));
+      if (contested.length > 0) {
+        await this.#takeTimelines(contested);
+        const later = await this.#source.copyState(laterPath!);
+        if (!this.#vouch(later)) {
+          await moveCut(later);
+          continue;
+        }
+      }
+      await this.#takeTimelines(this.#lacking());
       if (this.#ahead.size > 0 || this.#absent().length > 0) {
         const later = await this.#source.copyState(laterPath!);
-        const removed = this.#compare(later);
+        const removed = this.#vouch(later) ? this.#removed(later) : undefined;
         if (removed === undefined) {
           const absent = this.#absent().filter((id) => later.some((each) => each.timelineId === id && each.isReady));
-          await rename(laterPath!, cutPath!);
-          this.#adopt(later);
+          await moveCut(later);
           await this.#waitFor(absent);
           continue;
         }
@@ -153,30 +165,40 @@ export class BackupRun {
       const takenLsn = this.#taken.get(timelineId)?.index.timeline.diskConsistentLsn ?? 0;
       if (recordedLsn > (recordedLsns.get(timelineId) ?? 0) && recordedLsn >= takenLsn) this.#taken.delete(timelineId);
     }
+    // Their later children would otherwise have them captured last.
+    for (const timelineId of this.#contested) this.#taken.delete(timelineId);
     this.#cut = branches;
     this.#layouts = new Map(branches.map(({ timelineId, layout }) => [timelineId, layout]));
     this.#ahead.clear();
   }
 
-  /**
-   * Returns the timelines of the cut whose branches have been removed since. Returns undefined if the cut does not
-   * describe the captured timelines.
-   */
-  #compare(later: readonly BranchTimeline[]): Set<string> | undefined {
+  /** Returns false if a job has changed one of the timelines that are ahead of the cut. */
+  #vouch(later: readonly BranchTimeline[]): boolean {
     const byTimeline = new Map(later.map((each) => [each.timelineId, each]));
-    const readyIds = new Set(later.filter(({ isReady }) => isReady).map(({ branchId }) => branchId));
-    const removed = new Set<string>();
-    for (const { timelineId, branchId, isReady, jobMark, layout } of this.#cut) {
+    let isUnchanged = true;
+    for (const { timelineId, jobMark, layout } of this.#cut) {
+      if (jobMark === undefined) return false;
       const now = byTimeline.get(timelineId);
-      if (jobMark === undefined) return undefined;
-      if (now === undefined || (isReady && !this.#taken.has(timelineId))) {
-        if (readyIds.has(branchId) || layout !== undefined) return undefined;
-        removed.add(timelineId);
-      } else if (this.#ahead.has(timelineId) && !isDeepStrictEqual([jobMark, layout], [now.jobMark, now.layout])) {
-        return undefined;
-      }
+      if (now === undefined || !this.#ahead.delete(timelineId)) continue;
+      if (isDeepStrictEqual([jobMark, layout], [now.jobMark, now.layout])) continue;
+      this.#contested.add(timelineId);
+      isUnchanged = false;
     }
-    return removed;
+    return isUnchanged;
+  }
+
+  /** Returns the timelines of the cut whose branches were removed since, or undefined if the cut needs one of them. */
+  #removed(later: readonly BranchTimeline[]): Set<string> | undefined {
+    const timelineIds = new Set(later.map(({ timelineId }) => timelineId));
+    const readyIds = new Set(later.filter(({ isReady }) => isReady).map(({ branchId }) => branchId));
+    const absent = new Set(this.#absent());
+    const gone = this.#cut.filter(({ timelineId }) => !timelineIds.has(timelineId) || absent.has(timelineId));
+    if (gone.some(({ branchId, layout }) => readyIds.has(branchId) || layout !== undefined)) return undefined;
+    return new Set(gone.map(({ timelineId }) => timelineId));
+  }
+
+  #lacking(): string[] {
+    return this.#cut.map(({ timelineId }) => timelineId).filter((id) => !this.#taken.has(id));
   }
 
   /** Returns the timelines of the cut's ready branches that storage did not have. */
@@ -185,27 +207,31 @@ export class BackupRun {
   }
 
   #capture(timeline: CapturedTimeline): void {
-    const { timelineId } = timeline.index.timeline;
+    const { tenantId, timelineId } = timeline.index.timeline;
+    this.#tenantIds.set(timelineId, tenantId);
     this.#taken.set(timelineId, timeline);
     this.#ahead.add(timelineId);
   }
 
-  /** Adds to the backup the newest index of each timeline of the cut that it still lacks, and of their ancestors. */
-  async #takeTimelines(): Promise<void> {
+  /** Adds to the backup the newest index of each of these timelines, and of the ancestors that it lacks. */
+  async #takeTimelines(lacking: readonly string[]): Promise<void> {
     const { store } = this.#source;
-    const lacking = this.#cut.map(({ timelineId }) => timelineId).filter((id) => !this.#taken.has(id));
     let wanted = [...new Set([...lacking, ...this.#lackingAncestors()])];
     while (wanted.length > 0) {
       for (const homeId of new Set(wanted.flatMap((id) => this.#layouts.get(id)?.homeTimelineId ?? []))) {
         await this.#takeShards(homeId);
       }
       const lsns = await this.#bringToStore(wanted.filter((id) => this.#layouts.get(id) === undefined));
-      // List the indexes of all timelines once, rather than once per timeline. Each listing may have to read a
-      // directory with ten thousand entries.
-      const indexes = lsns.size === 0 ? new Map<string, IndexObject[]>() : await listIndexes(store);
+      // List the indexes of all timelines once, unless only a few known ones are wanted. Each listing may have to read
+      // a directory with ten thousand entries.
+      const areFew = lsns.size <= TIMELINES_AT_A_TIME && [...lsns.keys()].every((id) => this.#tenantIds.has(id));
+      const indexes = areFew ? undefined : await listIndexes(store);
       await forEachLimited(lsns, TIMELINES_AT_A_TIME, async ([timelineId, lsn]) => {
         this.#signal.throwIfAborted();
-        const taken = await this.#take(timelineId, indexes.get(timelineId) ?? [], lsn);
+        const listed = areFew
+          ? await indexesInStore(store, this.#tenantIds.get(timelineId)!, timelineId)
+          : indexes!.get(timelineId);
+        const taken = await this.#take(timelineId, listed ?? [], lsn);
         if (taken === undefined) this.#leaveOut(timelineId);
         else this.#capture(taken);
       });
