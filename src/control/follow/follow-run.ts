@@ -139,7 +139,8 @@ export class FollowRun {
     const { readApplication } = await loadSourceCode();
     const { id, method, project_id: projectId } = this.#row;
     const [source, exclusions] = [this.#records.sourceOf(this.#row), exclusionsOf(this.#records.find(id)!)];
-    const found = await readApplication(source, method, withBoundNames(exclusions), isWhole);
+    const known = Object.values(applicationOf(metadata, projectId)?.roles ?? {}).flat();
+    const found = await readApplication(source, method, withBoundNames(exclusions), isWhole, known);
     this.#stopping.signal.throwIfAborted();
     const before = applicationOf(metadata, projectId);
     const roles = new Map(Object.entries(isWhole ? {} : (before?.roles ?? {})));

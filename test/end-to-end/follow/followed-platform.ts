@@ -69,8 +69,8 @@ export class FollowedProject {
   async child(name: string, at: { parent_lsn?: string; parent_timestamp?: string } = {}) {
     const body = { branch: { name, ...at }, endpoints: [{ type: 'read_write' as const }] };
     const created = await request(this.#platform, 'POST /projects/:project/branches', { project: this.id, body });
-    const uri = created.connection_uris!.find((each) => each.connection_parameters.database === 'shop');
-    return { id: created.branch.id, uri: uri?.connection_uri ?? '' };
+    const uri = created.connection_uris!.find((each) => each.connection_parameters.database === 'shop')!;
+    return { id: created.branch.id, uri: uri.connection_uri };
   }
 
   async connectionString(branch: string, ...options: string[]): Promise<string> {
