@@ -78,7 +78,7 @@ export class RandomTree {
     const kinds = ['plain', 'plain', 'plain', 'indexed', 'unlogged'] as const;
     const tables = kinds.map((kind, index): Table => ({ name: `${kind}${index}`, kind, rows: new Map() }));
     const contents: Contents = { tables, prepared: [], copy: undefined, lastSequenceValue: 0 };
-    const root: Branch = { ...(await this.#world.root()), name: 'main', parent: undefined, contents, isCold: true };
+    const root: Branch = { ...(await this.#world.root()), name: 'main', parent: undefined, contents, isCold: false };
     this.#branches = [root];
     await this.#world.session(root.primary, async (client) => {
       const admin = await this.#world.platform.connectAdmin(root.primary.id);
