@@ -259,7 +259,7 @@ bool memory_limit_hint(char *hint, size_t size)
 		return false;
 	snprintf(hint, size,
 	         "The compute has reached its memory limit of %zu MB. Lower work_mem, process less data at once, or raise "
-	         "the size with \"strata endpoints set BRANCH --cu SIZE\".",
+	         "the size with \"strata endpoints update BRANCH --cu SIZE\".",
 	         exceeded_bytes / MEGABYTE);
 	exceeded_bytes = 0;
 	return true;

@@ -73,7 +73,7 @@ test('an invalid or forbidden endpoint setting is rejected with a hint', async (
   assert.match(await refusal('search_path=evil'), /ALTER ROLE … SET search_path/);
   assert.match(await refusal('max_connections=5'), /max_connections must be between 20 and 2000, not 5/);
   assert.match(await refusal('work_mem'), /invalid setting "work_mem"|no branch/);
-  await assert.rejects(platform.psql(`ALTER SYSTEM SET work_mem = '1GB'`), { hint: /strata endpoints set/ });
+  await assert.rejects(platform.psql(`ALTER SYSTEM SET work_mem = '1GB'`), { hint: /strata endpoints update/ });
   await platform.psql(
     `ALTER DATABASE stratadb SET work_mem = '5MB'; ALTER ROLE CURRENT_USER SET log_statement = 'ddl'`,
   );

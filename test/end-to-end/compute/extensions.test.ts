@@ -106,7 +106,7 @@ describe('pg_cron runs jobs without superuser rights, and not on child branches'
     await assert.rejects(create(), { hint: /projects update PROJECT --preload pg_cron/ });
     await assert.rejects(platform.cli(['projects', 'update', project, '--preload', 'pg_corn']), /pg_corn.*pg_cron/);
     await platform.cli(['projects', 'update', project, '--preload', 'pg_cron']);
-    await assert.rejects(create(), { hint: /endpoints \w+ BRANCH cron.database_name=DATABASE/ });
+    await assert.rejects(create(), { hint: /endpoints update BRANCH cron.database_name=DATABASE/ });
     const where = 'cron.database_name=stratadb';
     await assert.rejects(platform.cli(['endpoints', 'update', '--all', where]), /for one endpoint/);
     await platform.cli(['endpoints', 'update', 'main', where]);

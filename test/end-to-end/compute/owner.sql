@@ -47,7 +47,7 @@ SET deadlock_timeout = '100ms';
 SET temp_file_limit = '1GB';
 SET lc_messages = 'C';
 ALTER ROLE app SET log_statement = 'all';
-ALTER SYSTEM SET work_mem = '64MB'; -- refused: Change endpoint settings with "strata endpoints set"
+ALTER SYSTEM SET work_mem = '64MB'; -- refused: Change endpoint settings with "strata endpoints update"
 SELECT pg_reload_conf();
 LOAD 'auto_explain';
 SELECT count(*) FROM pg_stat_activity WHERE query <> '';

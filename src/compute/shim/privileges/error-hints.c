@@ -37,7 +37,7 @@ static const struct {
     {"permission denied for function", "pg_hba_file_rules",
      "The project setting allowed_ips controls which clients can connect."},
     {"permission denied to set parameter", "",
-     "Change endpoint settings with \"strata endpoints set\", and session defaults with ALTER DATABASE ... SET or "
+     "Change endpoint settings with \"strata endpoints update\", and session defaults with ALTER DATABASE ... SET or "
      "ALTER ROLE ... SET."},
     {"permission denied to set session authorization", "", "Use SET ROLE."},
     {"permission denied to create tablespace", "", "Omit the tablespace: all tables of a branch share one store."},
@@ -56,7 +56,7 @@ static const struct {
     {"unrecognized configuration parameter", "\"cron.database_name\"",
      "Preload the library in the project first: \"strata projects update PROJECT --preload pg_cron\"."},
     {"can only create extension in database", "",
-     "Set the database that holds the jobs of this endpoint: \"strata endpoints set BRANCH "
+     "Set the database that holds the jobs of this endpoint: \"strata endpoints update BRANCH "
      "cron.database_name=DATABASE\"."},
 };
 
