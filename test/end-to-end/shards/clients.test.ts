@@ -355,7 +355,7 @@ test('a read-only endpoint reads all shards, and writes none', async () => {
   const created = await platform.cliJson<{ connection_uri: string }>(['endpoints', 'create', '--read-only']);
   const reader = await platform.connect(created.connection_uri);
   assert.deepEqual(await rows(`SELECT x FROM items WHERE k = ${key}`, reader), [[5]]);
-  await reader.query('SET strata.scatter = on; SET strata.multi_shard = on');
+  await reader.query('SET strata.scatter = on; SET strata.multi_shard = on; SET strata.consistent_reads = off');
   assert.deepEqual(await rows('SELECT count(*) FROM items', reader), [[`${KEYS.length}`]]);
   await reader.query(KEYS.map((each) => `SELECT FROM items WHERE k = ${each}`).join(';'));
   for (const text of [`DELETE FROM items WHERE k = ${key}`, 'INSERT INTO kinds VALUES (1)', 'DROP VIEW things'])
