@@ -67,7 +67,7 @@ export interface BackupStoreOptions {
 }
 
 export const STATE_PREFIX = 'state/';
-const MANIFESTS_PREFIX = 'backups/';
+export const MANIFESTS_PREFIX = 'backups/';
 const MANIFEST_NAME = /^backups\/(\d{4}-\d\d-\d\dT\d\d)-(\d\d)-(\d\d\.\d{3}Z)(-manual)?(?:-(\d+))?$/;
 const QUICK_TIMEOUT_MS = 30_000;
 const DAY_MS = 86_400_000;

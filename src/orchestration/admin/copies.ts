@@ -1,9 +1,11 @@
 /** Reports where the copies of the data are, how far behind each is, and whether the data would survive. */
 import { existsSync, statSync } from 'node:fs';
+import { join } from 'node:path';
 import type { SafekeeperAdmin, Storage } from '../../api/control.ts';
 import { delaySeconds } from '../../api/settings/upload-delay.ts';
 import type { Finding } from '../../api/v2/monitoring.ts';
 import type { CopyReport, DataCopy } from '../../api/v2/storage.ts';
+import { isInMemory } from '../../base/disk/memory-file-system.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { CopyAdmin } from '../../control/admin/copy-routes.ts';
 import type { StoreOwnership } from '../../control/core/store-ownership.ts';
@@ -13,6 +15,8 @@ import { isObjectError, type ObjectStore } from '../../object-store/object-store
 import { directoryOfStore } from '../../object-store/open-object-store.ts';
 import { IDENTITY_NAME } from '../storage/object-store.ts';
 import type { PlatformKeys } from '../storage/platform-keys.ts';
+import { BACKUP_FILE_NAME } from './backup-directory.ts';
+import { MANIFESTS_PREFIX } from './backup-store.ts';
 import type { Drills } from './drills.ts';
 import type { ScheduledBackups } from './scheduled-backups.ts';
 
@@ -41,7 +45,7 @@ export class Copies implements CopyAdmin {
 
   async report(): Promise<CopyReport> {
     const [origins, store] = await Promise.all([this.#origins(), this.#objectStore()]);
-    const copies = [...origins, store, ...this.#backups()];
+    const copies = [...origins, store, ...this.#backups()].map(withMemoryProblem);
     const warnings = this.#warnings(copies.filter(({ place }) => place !== 'platform'));
     return { copies, survives_disk_loss: warnings.length === 0, warnings, ...this.drills.status() };
   }
@@ -68,7 +72,7 @@ export class Copies implements CopyAdmin {
   }
 
   async #objectStore(): Promise<DataCopy> {
-    const { store, storage, place } = this.#options;
+    const { store, storage, settings, place } = this.#options;
     const { url, ownership } = place();
     const copy = { kind: 'object_store', location: store.description, place: this.#placeOf(url) } as const;
     if (ownership === undefined)
@@ -81,7 +85,8 @@ export class Copies implements CopyAdmin {
     ]);
     const behind = delay === undefined ? null : delaySeconds(delay);
     const unknown = behind === null ? 'its delay is unknown, because the safekeepers do not respond' : undefined;
-    return { ...copy, behind_seconds: behind, problem: failure ?? late?.problem ?? unknown };
+    const drill = settings.lastRecovery?.error === undefined ? undefined : 'its last drill has failed';
+    return { ...copy, behind_seconds: behind, problem: failure ?? late?.problem ?? unknown ?? drill };
   }
 
   #backups(): DataCopy[] {
@@ -90,7 +95,7 @@ export class Copies implements CopyAdmin {
     const copies: DataCopy[] = [];
     if (scheduled !== undefined) {
       const { location, lastMs } = scheduled.status;
-      const problem = scheduled.examine()[0]?.problem ?? (lastMs ? undefined : 'no backup is complete yet');
+      const problem = scheduled.examine()[0]?.problem ?? (lastMs ? lossOf(location) : 'no backup is complete yet');
       const place = this.#placeOf(location);
       copies.push({ kind: 'scheduled_backup', location, place, behind_seconds: ageOf(lastMs), problem });
     }
@@ -102,7 +107,7 @@ export class Copies implements CopyAdmin {
         location: directory ?? 'the machine that ran "strata backup"',
         place: directory === undefined ? 'unknown' : this.#placeOf(directory),
         behind_seconds: ageOf(startedAtMs),
-        problem: directory === undefined || existsSync(directory) ? undefined : 'its directory is missing',
+        problem: directory === undefined ? undefined : lossOf(directory),
       });
     }
     return copies;
@@ -139,4 +144,17 @@ export class Copies implements CopyAdmin {
       return `it is unreachable: ${toStrataError(error).message}`;
     }
   }
+}
+
+/** Returns a problem if the backups at `location` are in a directory that was removed, emptied or unmounted. */
+function lossOf(location: string): string | undefined {
+  const directory = directoryOfStore(location);
+  if (directory === undefined) return undefined;
+  const hasBackup = [BACKUP_FILE_NAME, MANIFESTS_PREFIX].some((name) => existsSync(join(directory, name)));
+  return hasBackup ? undefined : 'its directory is missing, or has no backup';
+}
+
+function withMemoryProblem(copy: DataCopy): DataCopy {
+  if (copy.place !== 'other_disk' || !isInMemory(directoryOfStore(copy.location)!)) return copy;
+  return { ...copy, problem: copy.problem ?? 'it is in memory, so a reboot loses it' };
 }

@@ -13,6 +13,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import type { Storage } from '../../api/control.ts';
 import type { Job, JobRunner } from '../../api/jobs/job.ts';
 import type { StartOptions } from '../../api/start-options.ts';
+import { isInMemory } from '../../base/disk/memory-file-system.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { formatProgress } from '../../base/format.ts';
 import { pauseForTest } from '../../base/process/test-pause.ts';
@@ -105,8 +106,11 @@ export class StoreMove implements StoreMover {
       throw new StrataError('conflict', 'the object store is encrypted, and stays so: omit --no-encrypt');
     if (encrypts) keys.assertCanEncrypt();
     const directory = directoryOfStore(location);
-    if (directory !== undefined)
+    if (directory !== undefined) {
       assertApart(directory, { dataDirectory: host.directory.path, objectStoreUrl: current });
+      if (isInMemory(directory) && !isInMemory(host.directory.path))
+        throw new StrataError('bad-request', `${directory} is in memory, so a reboot would lose it: choose a disk`);
+    }
     const id = partialCopyId(this.#settings);
     try {
       const isResumed = (await storeIdAt(location)) === id;
