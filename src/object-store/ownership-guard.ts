@@ -6,21 +6,26 @@
  *   check, so the next owner sees it and does not need the object, however late the deletion arrives.
  * - So does the put of a layer or an index. A pageserver picks a generation above those that it finds in the store, and
  *   could otherwise overtake the next owner. Other names contain the epoch, so a late put is harmless.
- * - Listings of indexes omit the next owner's, which would replace this platform's own history on its disk.
+ * - Listings of indexes omit the next owner's, which would replace this platform's own history on its disk. Their
+ *   generations identify them. A copy tool resets the times of objects, so those decide only if the next owner has
+ *   recorded no generation.
  */
 import {
   type CallOptions,
   type FileOptions,
+  type ListedObject,
   type ListOptions,
   type ListPage,
   type ObjectStore,
   ObjectStoreError,
   type PutOptions,
 } from './object-store.ts';
-import { replacedAtMs } from './ownership.ts';
+import { firstGenerations, replacedAtMs } from './ownership.ts';
 
 const INDEXES = 'indexes/';
 const LAYERS = 'layers/';
+/** The generation in the name of an index (pageserver/remote/object-names.ts). */
+const GENERATION = /-([0-9a-f]{8})-[0-9a-f]{8}(?:-deleted)?$/;
 /** Harmless puts are checked this often, so that a replaced platform does not keep filling the store. */
 const RECHECK_MS = 60_000;
 
@@ -49,8 +54,16 @@ export class OwnershipGuard implements ObjectStore {
   async list(prefix: string, options?: ListOptions): Promise<ListPage> {
     const page = await this.#inner.list(prefix, options);
     if (!prefix.startsWith(INDEXES) || page.objects.length === 0) return page;
-    const endMs = (await this.#check(options)) ?? Infinity;
-    return { ...page, objects: page.objects.filter(({ modifiedMs }) => modifiedMs < endMs) };
+    const claimMs = await this.#check(options);
+    if (claimMs === undefined) return page;
+    const generations = await firstGenerations(this.#inner, { signal: options?.signal, timeoutMs: options?.timeoutMs });
+    const endGeneration = Math.min(
+      ...[...generations].flatMap(([epoch, first]) => (epoch > this.ownerEpoch ? first : [])),
+    );
+    const endMs = generations.has(this.ownerEpoch + 1) ? Infinity : claimMs;
+    const isOwn = ({ name, modifiedMs }: ListedObject): boolean =>
+      Number.parseInt(GENERATION.exec(name)?.[1] ?? '0', 16) < endGeneration && modifiedMs < endMs;
+    return { ...page, objects: page.objects.filter(isOwn) };
   }
 
   async put(name: string, bytes: Uint8Array, options?: PutOptions): Promise<void> {

@@ -1,5 +1,5 @@
 import assert from 'node:assert/strict';
-import { mkdtempSync, rmSync } from 'node:fs';
+import { mkdtempSync, rmSync, utimesSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
@@ -7,7 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { FileSystemStore } from './file-system-store.ts';
 import type { ObjectStore } from './object-store.ts';
 import { OwnershipGuard } from './ownership-guard.ts';
-import { claimOwnership, heartbeatsOf, lastHeartbeat, writeHeartbeat } from './ownership.ts';
+import { claimOwnership, heartbeatsOf, lastHeartbeat, writeFirstGeneration, writeHeartbeat } from './ownership.ts';
 
 const BYTES = Buffer.from('x');
 
@@ -70,7 +70,21 @@ test('the first harmful call after a recovery is rejected, and then every change
   }
 });
 
-test("a replaced platform does not see its successor's indexes", async (t) => {
+test("a copy tool's timestamps do not decide which indexes a replaced platform sees", async (t) => {
+  const store = await emptyStore(t);
+  const indexes = ['indexes/a-00000007-00000009', 'indexes/a-000186a8-00000001', 'indexes/b-000186a9-00000001-deleted'];
+  for (const name of indexes) await store.put(name, BYTES);
+  await writeFirstGeneration(store, await claimOwnership(store), 0x186a8);
+  await writeFirstGeneration(store, await claimOwnership(store), 0x186a9);
+  const seenBy = async (epoch: number) =>
+    (await new OwnershipGuard(store, epoch).list('indexes/')).objects.map(({ name }) => name);
+  for (const time of [new Date(0), new Date(2 ** 42)]) {
+    for (const name of indexes) utimesSync(join(store.description, name), time, time);
+    for (const epoch of [0, 1, 2]) assert.deepEqual(await seenBy(epoch), indexes.slice(0, epoch + 1));
+  }
+});
+
+test('a replaced platform does not see the indexes of a successor that has recorded no generation', async (t) => {
   const store = await emptyStore(t);
   const old = new OwnershipGuard(store, 0);
   await old.put('indexes/a', BYTES);

@@ -4,6 +4,7 @@
  *
  *   owners/<epoch>              the claim, which ends the previous epoch
  *   owners/<epoch>-<random>     one for each recovery that has tried to get the epoch
+ *   owners/<epoch>.from-<hex>   the lowest pageserver generation of the epoch's indexes; absent before 0.20.0
  *   owners/<epoch>.heartbeat…   a series of objects (object-series.ts), which grows while the owner runs
  *
  * Each object contains `strata-owner 1\n`. A heartbeat continues with `running\n` or `stopped\n`, and then with the
@@ -30,6 +31,7 @@ export interface Heartbeat {
 const CONTENT = Buffer.from('strata-owner 1\n');
 const HEARTBEAT = /^strata-owner 1\n(running|stopped)\n(?:(metadata\/[0-9a-f-]+)\n)?$/;
 const NAME = /^owners\/([0-9a-f]{8})(?:(\.heartbeat)(?:\.[0-9a-f]+)?|-[0-9a-f]+)?$/;
+const FIRST_GENERATION = /^owners\/([0-9a-f]{8})\.from-([0-9a-f]{8})$/;
 
 /**
  * Takes the store from its owner, and returns the new epoch. `store` must have been opened without an epoch.
@@ -56,6 +58,21 @@ export async function restoreClaims(store: ObjectStore, epoch: number, options?:
     const isEnded = (await replacedAtMs(store, earlier, options)) !== undefined;
     if (!isEnded) await store.put(claimName(earlier + 1), CONTENT, options);
   }
+}
+
+/** Call it before the owner of `epoch` writes an index. No earlier owner can reach `generation`. */
+export function writeFirstGeneration(store: ObjectStore, epoch: number, generation: number): Promise<void> {
+  return store.put(`${claimName(epoch)}.from-${epochToHex(generation)}`, CONTENT);
+}
+
+/** Returns the first pageserver generation of each epoch that has recorded one. */
+export async function firstGenerations(store: ObjectStore, options?: CallOptions): Promise<Map<number, number>> {
+  const generations = new Map<number, number>();
+  for await (const { name } of listAll(store, OWNERS_PREFIX, options)) {
+    const match = FIRST_GENERATION.exec(name);
+    if (match) generations.set(Number.parseInt(match[1]!, 16), Number.parseInt(match[2]!, 16));
+  }
+  return generations;
 }
 
 export async function latestEpoch(store: Pick<ObjectStore, 'list'>): Promise<number> {

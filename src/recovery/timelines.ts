@@ -4,6 +4,7 @@ import type { Metadata } from '../control/metadata/metadata.ts';
 import { db } from '../control/metadata/query.ts';
 import { Settings } from '../control/metadata/settings.ts';
 import type { ObjectStore } from '../object-store/object-store.ts';
+import { writeFirstGeneration } from '../object-store/ownership.ts';
 import type { RemoteIndex } from '../pageserver/remote/remote-index.ts';
 import { formatLsn } from '../postgres/lsn.ts';
 import { OffloadedWal } from '../safekeeper/offloaded-wal.ts';
@@ -43,6 +44,7 @@ export async function recoverTimelines(
   await removeIndexes(store, lostIds);
   if (lostIds.length > 0) warn('after the start, remove the unreadable branches with "strata branches delete --now"');
   const generation = takeGeneration(settings, store.ownerEpoch!, generationMax);
+  await writeFirstGeneration(store, store.ownerEpoch!, generation);
   await pinIndexes(store, indexes, generation);
   await pauseForTest('recovery-pinned');
 

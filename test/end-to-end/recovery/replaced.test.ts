@@ -1,6 +1,6 @@
 /** A platform whose object store a recovery has claimed. The tests depend on their order. */
 import assert from 'node:assert/strict';
-import { rmSync } from 'node:fs';
+import { rmSync, utimesSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import type { ObjectStore } from '../../../src/object-store/object-store.ts';
@@ -61,6 +61,8 @@ test('after a restart, it still exports them, and changes nothing in the store',
   await successor
     .psql('DROP TABLE IF EXISTS t; CREATE TABLE other AS SELECT generate_series(1, 100000)')
     .finally(() => successor.destroy());
+  // A copy tool writes the indexes before the claim.
+  for (const { name } of (await store.list('indexes/')).objects) utimesSync(join(directory, 'store', name), 0, 0);
   const objects = await store.list('');
   // Without this file, the pageserver takes its state from the store.
   rmSync(join(platform.dataDir, 'pageserver', 'generation'));
