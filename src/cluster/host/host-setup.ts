@@ -48,12 +48,11 @@ export async function setUpFirstHost(options: FirstHostOptions, report: (report:
   const earlier = readNodeFile(dataDir, 'control');
   assertNoOtherCluster(runner, earlier?.authority.cert);
   const user = await runner.prepare();
-  if (earlier?.objectStore === undefined) {
-    await initializeAs(user, dataDir, options);
+  if (earlier?.objectStore === undefined) await initializeAs(user, dataDir, options);
+  else assertSameStore(earlier.objectStore.url, objectStore);
+  // An earlier attempt may have ended before the operator saved the key.
+  if (earlier?.objectStore === undefined || readVariables(runner.configDir, 'control') === undefined)
     await options.onCreated(join(dataDir, RECOVERY_KEY_FILE_NAME));
-  } else {
-    assertSameStore(earlier.objectStore.url, objectStore);
-  }
   const { issuer } = await openClusterKeys(dataDir);
   const environment = { ...process.env, ...(proxyAddress && { STRATA_PROXY_ADDRESS: formatAddress(proxyAddress) }) };
   const control = { host, port: DEFAULT_PORTS.control };
