@@ -1,6 +1,12 @@
 /** Preloads the libraries of an import's extensions, and adapts the jobs of pg_cron. */
 import type { Client } from 'pg';
-import { JOB_SCHEDULER, JOBS_DATABASE, librariesFor, WAKE_FOR_JOBS } from '../../api/settings/preload-libraries.ts';
+import {
+  JOB_SCHEDULER,
+  JOBS_DATABASE,
+  librariesFor,
+  STATEMENT_STATISTICS,
+  WAKE_FOR_JOBS,
+} from '../../api/settings/preload-libraries.ts';
 import { quoteForShell } from '../../base/format.ts';
 import type { ImportSource } from '../../pg-tools/import-source.ts';
 import { adaptJobs } from '../../pg-tools/restore/scheduled-jobs.ts';
@@ -9,12 +15,18 @@ import { restartActive } from '../projects/projects.ts';
 import type { Target } from './import-target.ts';
 
 /** Makes a new project preload the libraries that the source's extensions need, as far as the platform allows them. */
-export async function preloadLibraries(
-  platform: SelectedPlatform,
-  source: ImportSource,
-  { project, isNew }: Target,
-): Promise<void> {
-  const needed = librariesFor(source.extensions, source.preloadedLibraries);
+export function preloadLibraries(platform: SelectedPlatform, source: ImportSource, target: Target): Promise<void> {
+  return preload(platform, target, librariesFor(source.extensions, source.preloadedLibraries));
+}
+
+/** Call it after the restore, which creates the extension in the source's schema. */
+export async function preloadStatistics(platform: SelectedPlatform, source: ImportSource, target: Target) {
+  if (!source.extensions.includes(STATEMENT_STATISTICS)) return;
+  const others = librariesFor(source.extensions, source.preloadedLibraries);
+  await preload(platform, target, [...others, STATEMENT_STATISTICS]);
+}
+
+async function preload(platform: SelectedPlatform, { project, isNew }: Target, needed: string[]): Promise<void> {
   if (!isNew || needed.length === 0) return;
   const { api } = platform;
   const { libraries } = await api.request('GET /projects/:project/available_preload_libraries', {

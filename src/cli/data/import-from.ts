@@ -20,7 +20,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { toStrataError } from '../../base/errors.ts';
 import { formatBytes, formatCount } from '../../base/format.ts';
 import { noteLinks } from '../../postgres/catalog/imported-links.ts';
-import { finishJobs, preloadLibraries } from './import-extensions.ts';
+import { finishJobs, preloadLibraries, preloadStatistics } from './import-extensions.ts';
 import { resizeBuffers } from './import-buffers.ts';
 import type { ImportOptions } from './import-options.ts';
 import { report } from './import-report.ts';
@@ -71,6 +71,7 @@ export async function importFrom(context: CliContext, options: ImportFromOptions
       const copied = await copy(context, source, target, database.encoding, options.roles, signal, job);
       await roles?.finish();
       await database.finish();
+      await preloadStatistics(platform, source, target);
       signal.throwIfAborted();
       if (target.isNew && !options.keep) await keepProject(platform, target.project.id);
       context.printError('restore complete; gathering statistics');

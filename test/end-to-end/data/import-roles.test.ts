@@ -82,4 +82,5 @@ test("an import restores custom settings and privileges on extensions, but none 
   assert.equal(await platform.psql(behaviour, uri), await source.sql(behaviour, 'Web'));
   const limits = `SELECT show_trgm(''), has_table_privilege('Web', 'pg_stat_statements_info', 'TRIGGER')`;
   assert.equal(await platform.psql(limits, imported.connection_uri), '{}|f');
+  assert.equal(await platform.psql('SELECT count(*) > 0 FROM pg_stat_statements', imported.connection_uri), 't');
 });
