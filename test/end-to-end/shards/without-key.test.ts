@@ -491,3 +491,38 @@ test('a transaction on several shards has the isolation level that it asks for, 
   for (const text of [`TABLE plans; ${read(1)}; ${write}`, `${read(1)}; ${read(6)}; TABLE items`, 'DELETE FROM jobs'])
     await serializable(text);
 });
+
+/** The first read of a transaction runs on the home shard, so only some keys have their conflicts on two shards. */
+async function outcomesByKey(steps: (k: number, clients: readonly [Client, Client, Client]) => Promise<void>) {
+  await using first = await connect('SELECT');
+  await using second = await connect('SELECT');
+  await using third = await connect('SELECT');
+  const outcomes: string[] = [];
+  for (const k of KEYS) {
+    for (const client of [first, second, third]) await client.query('BEGIN ISOLATION LEVEL SERIALIZABLE');
+    outcomes.push(await steps(k, [first, second, third]).then(() => `key ${k} has committed`, String));
+    for (const client of [first, second, third]) await client.query('ROLLBACK');
+  }
+  return outcomes;
+}
+
+test('SERIALIZABLE allows no write skew between a key and a reference table', async () => {
+  const outcomes = await outcomesByKey(async (k, [tenant, admin]) => {
+    await tenant.query('TABLE plans');
+    await admin.query(`SELECT x FROM items WHERE k = ${k}`);
+    await tenant.query(`UPDATE items SET x = x + 1 WHERE k = ${k}; COMMIT`);
+    await admin.query('UPDATE plans SET name = name; COMMIT');
+  });
+  for (const outcome of outcomes) assert.match(outcome, /could not serialize/);
+});
+
+test('SERIALIZABLE shows no change of a reference table without the writes that precede it', async () => {
+  const outcomes = await outcomesByKey(async (k, [tenant, admin, report]) => {
+    await tenant.query('TABLE plans');
+    await tenant.query(`UPDATE items SET x = x + 1 WHERE k = ${k}`);
+    await admin.query('UPDATE plans SET name = name; COMMIT');
+    await report.query(`SELECT x FROM items WHERE k = ${k}; TABLE plans; COMMIT`);
+    await tenant.query('COMMIT');
+  });
+  for (const outcome of outcomes) assert.match(outcome, /could not serialize/);
+});
