@@ -8,6 +8,7 @@ import { homedir } from 'node:os';
 import { dirname, isAbsolute, join, relative, resolve, sep } from 'node:path';
 import { exclude, include } from './git-exclude.ts';
 import { isTracked, type Worktree } from './git.ts';
+import { GUARD_HOOKS, GUARD_START, guardScript } from './hook-guard.ts';
 import { replaceFile } from './replace-file.ts';
 
 export const SCRIPT = 'strata-post-checkout';
@@ -24,15 +25,15 @@ const WRAP =
 const NEW_HOOK = '#!/bin/sh\n';
 const IGNORED_HOOK = `${NEW_HOOK}# Git ignores this file. To commit it, use "git add --force".\n`;
 const SHELL_START = /^#!.*\b(?:ba|da|k|z)?sh\b.*(\r?\n)/;
-const OTHER_MANAGER = /simple-git-hooks|simple_git_hooks|overcommit|yorkie|pre-commit\.com/i;
+/** These managers also remove the hooks that their configuration lacks, so no guard survives them. */
+const CLEARING_MANAGER = /simple[-_]git[-_]hooks|overcommit/i;
+const MANAGER_SETTINGS = ['*package.json', '*simple-git-hooks*', '.overcommit.yml', '.git-hooks'];
 
 export interface Attached {
   /** The files that now have the line. */
   readonly paths: readonly string[];
   /** The reasons for which a checkout may still not run the script. */
   readonly obstacles: readonly string[];
-  /** The name of a manager that can replace the hook, and has no place for additions. */
-  readonly otherManager: string | undefined;
 }
 
 /** Adds the line wherever this worktree lacks it. */
@@ -55,13 +56,38 @@ export async function attachHook(worktree: Worktree, environment: NodeJS.Process
   const local = await lefthook.attach(worktree, { hook: textOf(path), wrap: WRAP, script: SCRIPT });
   if (local?.obstacle !== undefined) obstacles.push(`lefthook will replace the hook, and ${local.obstacle}`);
   else if (local !== undefined) paths.push(local.path);
-  const otherManager = OTHER_MANAGER.exec(textOf(path) + textOf(join(dirname(path), 'pre-commit')))?.[0];
-  return { paths, obstacles, otherManager: otherManager?.toLowerCase().replaceAll('_', '-').replace('.com', '') };
+  if (isFromHusky(path)) return { paths, obstacles };
+  await addGuards(worktree, dirname(path), [SCRIPT, lefthook.RC_FILE]);
+  const manager = CLEARING_MANAGER.exec(textOf(path) + textOf(join(dirname(path), 'pre-commit')))?.[0];
+  if (manager && (await worktree.git('grep', '--quiet', SCRIPT, '--', ...MANAGER_SETTINGS)) === undefined) {
+    const name = manager.toLowerCase().replaceAll('_', '-');
+    obstacles.push(`${name} removes the hook at each installation, unless its committed configuration has the line`);
+  }
+  return { paths, obstacles };
+}
+
+/** Leaves the repository's own hooks of these names unchanged. */
+async function addGuards(worktree: Worktree, directory: string, names: readonly string[]): Promise<void> {
+  const isShared = isInTree(worktree, directory);
+  const script = guardScript({ names, find: FIND, line: isShared ? undefined : WRAP });
+  for (const path of GUARD_HOOKS.map((name) => join(directory, name))) {
+    const text = textOf(path);
+    const isFree = lstatSync(path, { throwIfNoEntry: false }) === undefined || text.startsWith(GUARD_START);
+    if (text === script || !isFree || (await obstacleOf(worktree, path)) !== undefined) continue;
+    if (isShared) exclude(worktree, path);
+    mkdirSync(directory, { recursive: true });
+    writeHook(path, script);
+  }
 }
 
 /** Husky's startup file keeps its line, because other repositories can need it. */
 export async function detachHook(worktree: Worktree): Promise<void> {
   const hook = await hookPath(worktree);
+  for (const path of GUARD_HOOKS.map((name) => join(dirname(hook), name))) {
+    if (!textOf(path).startsWith(GUARD_START) || (await obstacleOf(worktree, path)) !== undefined) continue;
+    rmSync(path);
+    if (isInTree(worktree, path)) include(worktree, path);
+  }
   for (const path of new Set([hook, huskyHook(worktree, hook) ?? hook])) {
     const text = textOf(path);
     const rest = withoutLine(text);

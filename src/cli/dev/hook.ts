@@ -30,12 +30,9 @@ export async function installHook(
   const entries = { ...readEntries(entriesPath), [entryOf(worktree, directory)]: options };
   replaceFile(entriesPath, JSON.stringify(entries), 0o644);
   replaceFile(join(worktree.commonDirectory, SCRIPT), script(entries), 0o644);
-  const { paths, obstacles, otherManager } = await attachHook(worktree, environment);
+  const { paths, obstacles } = await attachHook(worktree, environment);
   if (obstacles.length > 0) throw new CliError(`${obstacles.join('; ')}; to finish, ${BY_HAND}`);
   printError(`installed the git hook in ${paths.join(' and ')}`);
-  if (otherManager !== undefined) {
-    printError(`warning: the hook manager ${otherManager} can remove the hook: in its configuration, ${BY_HAND}`);
-  }
 }
 
 /**

@@ -2,7 +2,7 @@
  * Keeps the hook of `strata dev` in the hooks that lefthook generates, through its untracked local configuration.
  *
  * Lefthook writes its option `rc` into each hook, and all worktrees share those, so that option also reaches a new
- * worktree. If the repository has its own `rc`, a command is added instead. Only this worktree then has it.
+ * worktree. If the repository has its own `rc`, a command is added instead, and hook-guard.ts covers the others.
  */
 import { existsSync, lstatSync, readFileSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -10,7 +10,7 @@ import { exclude } from './git-exclude.ts';
 import { isTracked, type Worktree } from './git.ts';
 import { replaceFile } from './replace-file.ts';
 
-const RC_FILE = 'strata-lefthook-rc';
+export const RC_FILE = 'strata-lefthook-rc';
 const RC = `"$(git rev-parse --git-common-dir)/${RC_FILE}"`;
 const COMMAND = ['post-checkout', 'commands', 'strata-dev'];
 const EXTENSIONS = ['yml', 'yaml', 'json', 'jsonc', 'toml'];

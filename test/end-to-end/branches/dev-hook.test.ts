@@ -1,6 +1,6 @@
 /** Tests the git hook of `strata dev`. A slow machine may finish a switch in the background, so the tests wait. */
 import assert from 'node:assert/strict';
-import { existsSync } from 'node:fs';
+import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { parse } from 'yaml';
@@ -75,6 +75,12 @@ describe('the git hook of strata dev', { skip: noGit }, () => {
     eva.write('hooks/post-checkout', `#!/bin/sh -e\n${stderr.trimEnd().split('\n').at(-1)}\n`);
     await eva.git('checkout', '-b', 'feature');
     await pointsTo(eva, 'dev/eva/feature');
+    await eva.commit();
+    const warning = /post-checkout does not switch the database/;
+    assert.match((await eva.git('checkout', 'main')).stderr, warning);
+    assert.match((await eva.git('checkout', '-b', 'old')).stderr, warning);
+    assert.doesNotMatch((await eva.git('checkout', 'feature')).stderr, warning);
+    assert.equal((await eva.git('ls-files', 'hooks')).stdout, 'hooks/post-checkout\n');
     await eva.strata('dev', '--remove-hook');
     assert.equal((await eva.git('checkout', '--quiet', 'main')).stderr, '');
   });
@@ -127,6 +133,31 @@ describe('the git hook of strata dev', { skip: noGit }, () => {
     assert.match(lea.read('lefthook-local.yml'), /false\npost-checkout:[^]*strata-post-checkout.* \{1\} \{2\} \{3\}/);
     await lea.strata('dev', '--remove-hook');
     assert.equal(lea.read('lefthook-local.yml'), own);
+  });
+
+  test('it is restored after a program has replaced it, and is refused where that is impossible', async () => {
+    using max = await logIn(platform, 'max');
+    await max.strata('dev', '--install-hook');
+    const replace = () => max.write(HOOK, '#!/bin/sh\ncp "../my shop/.env" . 2>/dev/null; touch ran\n');
+    replace();
+    await max.git('checkout', '-b', 'feature');
+    await pointsTo(max, 'dev/max/feature');
+    assert(existsSync(join(max.directory, 'ran')));
+    rmSync(join(max.directory, HOOK));
+    await max.git('checkout', 'main');
+    await pointsTo(max, 'dev/max/main');
+    replace();
+    await max.git('worktree', 'add', '../second', 'feature');
+    await pointsTo(max, 'dev/max/feature', '../second/.env');
+
+    max.write('.git/hooks/pre-commit', '#!/bin/sh\n[ "$SKIP_SIMPLE_GIT_HOOKS" != 1 ] || exit 0\n', 0o755);
+    const { stderr } = await max.strata('dev');
+    assert.match(stderr, /simple-git-hooks removes the hook/);
+    max.write('.simple-git-hooks.json', JSON.stringify({ 'post-checkout': stderr.trimEnd().split('\n').at(-1) }));
+    await max.commit();
+    assert.match((await max.strata('dev')).stdout, /switch the database/);
+    await max.strata('dev', '--remove-hook');
+    assert(!existsSync(join(max.directory, '.git/hooks/reference-transaction')));
   });
 
   test('git succeeds with a warning while the platform hangs or is down, and the last checkout wins', async () => {
