@@ -5,16 +5,18 @@
 import * as names from '../core/column-names.ts';
 import { UUID } from '../values/scalar-mask.ts';
 import { isSensitiveName } from './attributes.ts';
+import { type Drafted, hasKeep } from './joins.ts';
 import { kindOfValues, shareOf } from './sampled-values.ts';
 import { isOneOf, keepingSeen, textOf } from './seen-codes.ts';
 import { type Guess, HASH, type Subject, TEXT_TYPE } from './subject.ts';
 
 const PROGRAM_PARTS = names.ending(`adapter app application callback carrier command component connector controller
   discriminator dtype feature field flavou?r func function gateway handler hook integration job plugin processor realm
-  renderer resource route service table task trigger variant view widget worker workflow`);
+  renderer resource route service table task transport trigger variant view widget worker workflow`);
 /** Matches `sale.order,12`, `User:12` and `gid://shop/User/12`, in JavaScript and in Postgres. */
 const REFERENCE = `^([A-Za-z].*[A-Za-z])[,:#/](?:-?[0-9]{1,9}|${UUID.source.slice(1, -1)})$`;
 const REFERENCE_LENGTH_MAX = 200;
+const DIGEST = /^(.+)_(hash|digest|md_5|sha(_\d+)?)$/;
 const PERSONAL_KINDS = /^(email|name|first_name|last_name|username|phone|address|city|ip|url)$/;
 
 /** Keeps the references whose model the sample has, and is named like a table. */
@@ -49,6 +51,18 @@ export function selectsBehaviour(subject: Subject): boolean {
 export function isSelectorName(words: string): boolean {
   const stem = words.replace(/_(name|code|key|slug|identifier)$/, '');
   return [names.CODE, names.CLASS, PROGRAM_PARTS].some((pattern) => pattern.test(stem));
+}
+
+/** Marks the columns of a table such as `name_hash`. An application that computes one finds no masked row by it. */
+export function markDigests(table: readonly Drafted[]): void {
+  for (const each of table) {
+    const stem = DIGEST.exec(names.wordsOf(each.column.name))?.[1];
+    if (stem === undefined || names.SECRET.test(stem) || each.length === 0) continue;
+    const original = table.find(({ column }) => names.wordsOf(column.name) === stem)?.column.name;
+    if (original === undefined || each.risk !== undefined || hasKeep(each.rule)) continue;
+    each.reason = `masked, but the application may find rows by this digest; keep it only if you keep ${original}`;
+    each.risk = 'application';
+  }
 }
 
 function modelOf(value: string): string | undefined {

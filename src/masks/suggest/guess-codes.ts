@@ -100,7 +100,7 @@ export function guessCode(subject: Subject): Guess | undefined {
   const isClass = names.CLASS.test(words);
   const isPolymorphic = isClass && words.includes('_') && role.columnWords.includes(words.replace(/[^_]+$/, 'id'));
   const isOwnName = /^(name|code|key|id|slug|identifier|label|value)$/.test(words);
-  const isSettingKey = names.SETTING_KEY.test(words) && role.columnWords.some((each) => names.SETTING_VALUE.test(each));
+  const isSettingKey = namesSetting(subject);
   const isNamed = isSettingKey || names.CODE.test(isOwnName ? role.words : words);
   const keep = (pattern: string, reason: string, risk?: Guess['risk']): Guess => {
     const codes = [...values, ...codesInSchema(subject)].filter(matcher(pattern));
@@ -173,6 +173,10 @@ function reasonFor(subject: Subject, pattern: string, what: string): Pick<Guess,
   return { reason, risk: seedRisk(subject) };
 }
 
+function namesSetting({ words, role }: Subject): boolean {
+  return names.SETTING_KEY.test(words) && role.columnWords.some((each) => names.SETTING_VALUE.test(each));
+}
+
 /** Keeps the codes that have known words. Others become one of those if possible, or all rows get the default. */
 function listedCodes(subject: Subject, known: readonly string[]): Guess {
   const { column } = subject;
@@ -185,11 +189,13 @@ function listedCodes(subject: Subject, known: readonly string[]): Guess {
   // An unknown default among kept codes would show which rows have it.
   const isUsable = usual !== undefined && (listed.includes(usual) || /^\d{1,4}$/.test(usual));
   const valid = column.isArray ? '{}' : isUsable ? usual : mostCommon(subject, listed);
-  if (valid === undefined && usual !== undefined && !isConstrained(subject)) {
+  // Under the name of another setting, a row would replace that setting's value.
+  const staysDistinct = isConstrained(subject) || namesSetting(subject);
+  if (valid === undefined && usual !== undefined && !staysDistinct) {
     const reason = 'unknown codes, so all rows get the default; keep those that the application defines';
     return { rules: [constant(usual), HASH], reason, risk: 'application' };
   }
-  const others = [...(valid === undefined || isConstrained(subject) ? [] : [constant(valid)]), HASH];
+  const others = [...(valid === undefined || staysDistinct ? [] : [constant(valid)]), HASH];
   return {
     rules: [...others.map((otherwise) => keeping(subject, pattern, otherwise)[0]!), HASH],
     reason: 'codes, but unknown values are replaced; add those that the application defines',

@@ -27,6 +27,8 @@ export interface Drafted {
   readonly isComplete: boolean;
   readonly mayBeKey: boolean;
   readonly isPhone: boolean;
+  /** The share of the sampled values that have an `@`. */
+  readonly addressShare: number;
   /** The results of the functions with these names. */
   readonly selectsBehaviour: boolean;
   readonly counterDigits: number | undefined;
@@ -145,6 +147,8 @@ function groupsOf(all: readonly Drafted[]): Drafted[][] {
       const isKept = hasKeep(drafted.rule);
       if (named.includes(key))
         return count > 0 || !key.isComplete || key.sketch.length === 0 || (!isKept && drafted.sketch.length === 0);
+      // A log can list other things among its addresses. A column of those things must not become addresses.
+      if (!isKept && !key.column.isUnique && key.addressShare > 0.5 && drafted.addressShare === 0) return false;
       if (!key.isComplete) return count >= 3;
       return count * 2 >= drafted.sketch.length && (count >= 2 || drafted.isComplete);
     };

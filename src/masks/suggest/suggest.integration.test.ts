@@ -399,6 +399,21 @@ test('a text that selects behaviour is kept or marked for review', async () => {
   ]);
 });
 
+test('the draft keeps domains and the names of properties apart, and marks the digest of a column', async () => {
+  const { copy, fill, decisions } = await drafted(`${USERS};
+    CREATE TABLE domains (domain text PRIMARY KEY, domain_hash text, transport text);
+    INSERT INTO domains SELECT 'zqxj' || n || '.test', md5(n::text), 'virtual' FROM generate_series(1, 3) AS n;
+    CREATE TABLE log (data text);
+    INSERT INTO log SELECT domain FROM domains UNION SELECT 'zqxj' || id || '@zqxj1.test' FROM users;
+    CREATE TABLE properties (user_id int REFERENCES users, name text, value text);
+    INSERT INTO properties SELECT id, name, 'zqxj' FROM users, unnest('{theme,locale,status,zqxj}'::text[]) AS name`);
+  await fill();
+  assert(decisions.includes('domains.domain_hash application') && decisions.includes('domains.transport application'));
+  const text = `SELECT (SELECT count(*)::int FROM domains WHERE domain ~ '@'), count(DISTINCT name)::int,
+    count(*) FILTER (WHERE name = 'theme')::int, bool_or(name ~ 'zqxj') FROM properties`;
+  assert.deepEqual(await copy.inCopy(text), [[0, 4, 60, false]]);
+});
+
 test('codes that the application numbers are masked into a format that its next numbers do not have', async () => {
   const { copy, fill, unchanged, decisions } = await drafted(`${USERS}; CREATE SEQUENCE next_code START 61;
     CREATE TABLE parties (id int, user_id int, code text UNIQUE, beleg int UNIQUE, ref char(3) UNIQUE, serie text UNIQUE);

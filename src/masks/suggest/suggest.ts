@@ -15,7 +15,7 @@ import { rulesFor } from '../plan/check-rules.ts';
 import { wordsOf } from '../core/column-names.ts';
 import { digestWith } from '../core/seed-digests.ts';
 import { valuesOf } from '../plan/seed-plan.ts';
-import { selectsBehaviour } from './behaviour.ts';
+import { markDigests, selectsBehaviour } from './behaviour.ts';
 import { avoidCounter, counterDigits } from './counters.ts';
 import { type ColumnEvidence, readEvidence, readFacts, type TableEvidence } from './evidence.ts';
 import { firstFitting, makesCallableNumbers } from './fit-rules.ts';
@@ -32,6 +32,7 @@ import {
   sketchOf,
 } from './joins.ts';
 import { fitPartitions } from './partition-keys.ts';
+import { shareOf } from './sampled-values.ts';
 import { NULL, NUMBER_TYPE, SHIFT, type Subject, TIME_TYPE } from './subject.ts';
 import {
   hasContacts,
@@ -135,6 +136,7 @@ async function suggestDatabase(source: Client, database: string, seeds: Seeds | 
     each.reason = 'masked, but the application may select its behaviour by it; keep it if it says nothing personal';
     each.risk = 'application';
   }
+  for (const drafted of drafts) markDigests(drafted);
   const seeded = new Set(tables.filter((table) => seedTables.has(keyOf(table))).map(({ oid }) => oid));
   const transient = transientTables(tables, seeded);
   return tables.map(({ oid, schema, name }, at): SuggestedTable => {
@@ -171,6 +173,7 @@ async function draftColumn(source: Client, { table, isComplete }: TableEvidence,
     ...{ table, column, rule, reason, risk, isIndexed, isReferenced, sketch, twin },
     mayBeKey: guessed.mayBeKey === true,
     isPhone: guessed.isPhone === true,
+    addressShare: shareOf(values, (value) => value.includes('@')),
     selectsBehaviour: selectsBehaviour(subject),
     counterDigits: counterDigits(subject),
     length: values.reduce((longest, { length }) => Math.max(longest, length), 0),
