@@ -4,7 +4,7 @@ import { branchParams } from '../api/v2/client-helpers.ts';
 import { allBranches } from '../api/client/lookup.ts';
 import type { Branch, RestoreOptions } from '../api/v2/branches.ts';
 import { assertCopyable, type Caller } from './caller.ts';
-import { connectionUri, withOwnQueries } from './databases.ts';
+import { connectionUri, findDatabase, withOwnQueries } from './databases.ts';
 import { Refusal, type Reply } from './replies.ts';
 import { sqlReply } from './sql-replies.ts';
 import { branchId, count, inDatabase, projectId, text, tool, type Tools } from './tool.ts';
@@ -178,11 +178,14 @@ export const branchTools: Tools = {
     input: {
       ...inDatabase,
       computeId: text('ID of an endpoint of the branch').optional(),
-      roleName: text('Default: the owner of the database.').optional(),
+      roleName: text("Default: the application's role if row-level security applies, or else the owner.").optional(),
     },
     async run({ computeId: endpointId, ...input }, caller) {
       const { branch } = await caller.ownTarget(input, 'get_connection_string');
-      const uri = await connectionUri(caller, branch, { ...input, endpointId, host: caller.platform.remoteHost });
+      const roleName =
+        input.roleName ?? (await findDatabase(caller, branch, input.databaseName)).application_roles?.[0];
+      const host = caller.platform.remoteHost;
+      const uri = await connectionUri(caller, branch, { ...input, roleName, endpointId, host });
       return { message: 'The string contains a password: do not commit it.', data: { uri } };
     },
   }),

@@ -28,7 +28,10 @@ export function devCommand(
   const command = projectCommand('dev', 'give the current git branch its own database branch', HELP)
     .usage('[options] [-- <program> [arguments]]')
     .option('--parent <branch>', 'parent of a new branch (default: "base" in strata.json, else the development base)')
-    .option('--role <name>', 'Postgres role to connect as (default: "role" in strata.json, else the database owner)')
+    .option(
+      '--role <name>',
+      'Postgres role to connect as (default: "role" in strata.json, else that of "connection-string")',
+    )
     .option(
       '--database <name>',
       'database to connect to (default: "database" in strata.json, else that of the env file)',

@@ -14,10 +14,12 @@ import { type CliContext, openProject, type ProjectOptions, projectCommand } fro
 import type { CommandHelp } from '../client/help.ts';
 import { notEmpty, oneOf } from '../client/numbers.ts';
 import { NOT_FOUND_EXIT_CODE, runUserProgram } from '../client/user-program.ts';
+import { onlyApplicationRole } from '../projects/connect.ts';
 import { nodeTrust } from '../projects/remote-uri.ts';
 
 interface ExecOptions extends ProjectOptions, Pick<StartOptions, 'pgVersion' | 'pgBinDir'> {
   readonly parent?: string;
+  readonly role?: string;
   readonly private?: true;
   readonly setup?: string;
   readonly files?: readonly string[];
@@ -52,8 +54,9 @@ export function execCommand(context: CliContext, passedOn: readonly string[], ex
   return projectCommand('exec', 'run a program with a temporary branch as DATABASE_URL', HELP)
     .usage('[options] -- <program> [arguments]')
     .option('--parent <branch>', 'name or ID of the branch to copy (default: as for "branches create")')
+    .option('--role <name>', 'role to connect as (default: as for "connection-string")')
     .option('--keep-failed', 'if the program fails, print the changed rows and keep the branch for 24 hours')
-    .addOption(privately.conflicts(['parent', 'project']))
+    .addOption(privately.conflicts(['parent', 'project', 'role']))
     .option('--setup <command>', 'with --private: shell command that builds the template, once', notEmpty)
     .option('--files <patterns...>', 'with --private: run the setup command again when these files change')
     .option('--no-superuser', "with --private: run the setup command and the program with an owner's privileges")
@@ -81,7 +84,10 @@ async function runShared(context: CliContext, options: ExecOptions, run: Run): P
   }
   const { api, project } = await openProject(context, options);
   const parent = await findParent(context, { api, project }, options.parent);
-  const broker = new Broker(api, project.id, sharedHost(api, project.id, context.environment));
+  const broker = new Broker(api, project.id, {
+    ...sharedHost(api, project.id, context.environment),
+    roleOf: (database) => options.role ?? onlyApplicationRole(database),
+  });
   const session = broker.openSession();
   try {
     await broker.purgeExpired();

@@ -84,6 +84,9 @@ export function connectionStringCommand(context: CliContext): Command {
         : requiringPast(present).replace(/\?options=[^&]*/, `$&%20neon_${point.kind}%3A${value}`);
     const uri = printedUri(context, plain, options.driver, await caFileFor(context, scope.api, plain, options));
     notePersonalLogin(context, plain);
+    if (URL.parse(plain)?.password === '') {
+      context.printError(printable(`note: Strata does not know the password of ${target.roleName}: add it yourself`));
+    }
     if (point?.shownTime !== undefined) context.printError(`as of ${point.shownTime}`);
     show(context, options, { connection_uri: uri }, () => uri);
   });
@@ -155,14 +158,16 @@ export async function sessionUri(
   return verifiedUri(scope.api, await connectionUri(scope, wanted, options), environment);
 }
 
-/** Returns a connection string of a branch, by default for its first database and that database's owner. */
+/** Returns a connection string of a branch, by default for its first database and the application's role. */
 export async function branchUri(
   scope: ProjectScope,
   branch: Branch,
   driver: Driver,
   login: Pick<ConnectOptions, 'role' | 'database'>,
 ): Promise<string> {
-  return uriOf(scope, await targetIn(scope, branch, undefined, login), { driver });
+  return uriOf(scope, await targetIn(scope, branch, undefined, { ...login, chooseRole: onlyApplicationRole }), {
+    driver,
+  });
 }
 
 interface Target {
@@ -179,7 +184,11 @@ interface TargetOptions extends Pick<ConnectOptions, 'role' | 'database'> {
 }
 
 /** A printed string must not bypass the row-level security on which the application of a followed source relies. */
-function onlyApplicationRole({ name, login_role: owner, application_roles: roles }: Database): string | undefined {
+export function onlyApplicationRole({
+  name,
+  login_role: owner,
+  application_roles: roles,
+}: Database): string | undefined {
   if (roles === undefined || roles.length === 1) return roles?.[0];
   const choices = roles.length === 0 ? '' : ` (${roles.join(', ')})`;
   const problem = `database ${name} uses row-level security, which the role ${owner} bypasses`;

@@ -1,5 +1,5 @@
 /** Shows whether a source is still written after the cutover, and the rows that the branch therefore lacks. */
-import { describeLateWrite, describeWatch } from '../../api/v2/follow/late-writes.ts';
+import { describeLateWrite, describeWatch, hasFindings } from '../../api/v2/follow/late-writes.ts';
 import { useAccess } from '../access.ts';
 import { useApi } from '../api.ts';
 import { Command } from '../parts/command.tsx';
@@ -17,7 +17,7 @@ export function CutoverWatch({ projectId }: { readonly projectId: string }) {
   const lines = rows.data?.late_writes.slice(0, WRITES_SHOWN).map(describeLateWrite) ?? [];
   return (
     <section aria-label="After the cutover">
-      {watch.late_write_count > 0 || watch.error !== undefined ? <Failure error={summary} /> : <p>{summary}.</p>}
+      {hasFindings(watch) ? <Failure error={summary} /> : <p>{summary}.</p>}
       {lines.length > 0 && <pre tabIndex={0}>{lines.join('\n')}</pre>}
       <Command words={['follow', 'late-writes', follow.project_name]} />
     </section>

@@ -1,7 +1,7 @@
 /** Describes follows for the API, `strata doctor` and the metrics. */
 import { COPY_JOBS_DEFAULT } from '../../api/follow/follower.ts';
 import type { Follow } from '../../api/v2/follow/follows.ts';
-import { describeWatch } from '../../api/v2/follow/late-writes.ts';
+import { describeWatch, hasFindings } from '../../api/v2/follow/late-writes.ts';
 import type { Finding } from '../../api/v2/monitoring.ts';
 import { formatBytes } from '../../base/format.ts';
 import { gauge, type Metric } from '../../base/metrics.ts';
@@ -92,7 +92,7 @@ export function followMetrics(parts: StatusParts): Metric[] {
   const safe = each((follow) => follow.safe_wal_bytes);
   const failing = each((follow) => Number(follow.failing_since !== undefined));
   const stopped = each((follow) => Number(follow.state === 'stopped'));
-  const late = each((follow) => follow.watch?.late_write_count);
+  const late = each(({ watch }) => watch && watch.late_write_count + watch.other_changes.length);
   const leftovers = parts.follows.reconciler.leftovers.all();
   return [
     gauge('strata_follow_lag_seconds', 'How far each followed branch is behind its source', lags),
@@ -100,7 +100,7 @@ export function followMetrics(parts: StatusParts): Metric[] {
     gauge('strata_follow_safe_wal_bytes', 'Further WAL that each source can keep before the slot is lost', safe),
     gauge('strata_follow_failing', '1 if following is interrupted by an error and is being retried', failing),
     gauge('strata_follow_stopped', '1 if following needs a new copy, as after the loss of the slot', stopped),
-    gauge('strata_follow_late_writes', 'Rows that each source has written after the cutover', late),
+    gauge('strata_follow_late_writes', 'Rows and objects that each source has changed after the cutover', late),
     gauge('strata_follow_leftover_slots', 'Slots that Strata could not yet drop in a source', leftovers.length),
   ];
 }
@@ -127,7 +127,7 @@ function problemsOf({ state, error, failing_since: since, ...follow }: Follow): 
   const { project_id: id, retained_wal_bytes: retained = 0, safe_wal_bytes: safe } = follow;
   const holds = `its source keeps ${formatBytes(retained)} of WAL for the slot ${follow.slot_name}`;
   const orEnd = `or end following with "strata follow stop ${id}"`;
-  if (follow.watch !== undefined && (follow.watch.late_write_count > 0 || follow.watch.error !== undefined)) {
+  if (follow.watch !== undefined && hasFindings(follow.watch)) {
     const apply = `stop any writer, and apply what "strata follow late-writes ${id}" lists`;
     return [[describeWatch(follow.watch), `${apply}; then end this report with "strata follow stop ${id}"`]];
   }

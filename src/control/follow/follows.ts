@@ -25,6 +25,7 @@ import { StrataError, toStrataError } from '../../base/errors.ts';
 import { reportProgress } from '../../base/request-progress.ts';
 import { within } from '../../base/time-limit.ts';
 import type { CheckRequest, CheckResult } from '../../follow/check/check.ts';
+import type { Marks } from '../../follow/late-writes/marks.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { protectionOf } from '../access/restriction.ts';
 import { DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
@@ -54,7 +55,11 @@ export interface CutoverRequest extends Pick<CutoverOptions, 'comparesChecksums'
   readonly watchMs: number;
 }
 
-type VerifiedCutover = CutoverResult & { readonly job: Job; readonly watchMs: number };
+type VerifiedCutover = CutoverResult & {
+  readonly job: Job;
+  readonly watchMs: number;
+  readonly marks?: Marks | undefined;
+};
 
 type CopyRequest = Omit<CheckRequest, 'slot'>;
 
@@ -243,10 +248,17 @@ export class Follows {
         requireAccepted([...noteRisks(notes), ...risks], consent);
       };
       if (row.method === 'logical') requireAccepted(risks, consent);
+      let marks: Marks | undefined;
+      // The engine verifies afterwards that the source is unchanged, so the last marks are those of the branch.
+      const mayFinish = async (silentMs: number): Promise<boolean> => {
+        if (!(await gate.mayFinish(silentMs))) return false;
+        if (watchMs > 0) marks = await this.reconciler.lateWrites.readMarks(this.records.find(row.id)!, signal);
+        return true;
+      };
       const result = await run.cutover(
         {
           ...options,
-          mayFinish: (silentMs) => gate.mayFinish(silentMs),
+          mayFinish,
           ...(row.method === 'physical' ? { withCopy, checkNotes } : { holdMs: HANDOVER_MS }),
         },
         onStep,
@@ -255,7 +267,9 @@ export class Follows {
       requireAccepted(noteRisks(result.notes), consent);
       signal.throwIfAborted();
       await job.step('switch');
-      await this.#withEngineStopped(row, branch, () => this.#makeWritable(row, branch, { ...result, job, watchMs }));
+      await this.#withEngineStopped(row, branch, () =>
+        this.#makeWritable(row, branch, { ...result, job, watchMs, marks }),
+      );
       return { ...result, left: await this.reconciler.settle(projectId) };
     });
   }
@@ -279,8 +293,8 @@ export class Follows {
   }
 
   /** Waits briefly for the writes that the source has had since the cutover. A failure shows in the status. */
-  async readLateWrites(projectId: string): Promise<void> {
-    const reading = this.reconciler.lateWrites.read(this.get(projectId).id);
+  async readLateWrites(projectId: string, comparesMarks = true): Promise<void> {
+    const reading = this.reconciler.lateWrites.read(this.get(projectId).id, comparesMarks);
     await within(LATE_WRITES_TIMEOUT_MS, reading).catch(() => {});
   }
 
@@ -315,7 +329,10 @@ export class Follows {
       cutover?.job.commit();
       this.records.end(row.id);
       if (cutover !== undefined) {
-        const watch = cutover.watchMs === 0 ? null : newWatch(now() + cutover.watchMs, cutover.verifiedLsn, branchLsn);
+        const watch =
+          cutover.watchMs === 0
+            ? null
+            : newWatch(now() + cutover.watchMs, cutover.verifiedLsn, branchLsn, cutover.marks);
         this.records.update(row.id, { stop_reason: CUT_OVER, watch });
       }
       metadata.update('branches', branch.id, {

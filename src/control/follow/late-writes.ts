@@ -13,6 +13,7 @@ import { type CutoverWatch, LATE_BYTES_MAX, LATE_WRITES_MAX, type LateWrite } fr
 import { Semaphore } from '../../base/concurrency/semaphore.ts';
 import { toStrataError } from '../../base/errors.ts';
 import { tunable } from '../../base/process/tunable.ts';
+import type { Marks } from '../../follow/late-writes/marks.ts';
 import type { LateWriteReader, Position, Reading } from '../../follow/late-writes/reader.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { formatTimestampMs } from '../core/timestamps.ts';
@@ -29,6 +30,10 @@ export interface Watch extends Position {
   readonly counts: readonly (readonly [table: string, count: number])[];
   /** The number of writes that can still be stored. */
   readonly room: number;
+  /** The source's marks at the cutover, until the watch is over. */
+  readonly marks?: Marks | undefined;
+  /** The objects whose marks have changed. */
+  readonly changes?: readonly string[];
   readonly error?: string | undefined;
   readonly isOver?: true;
   readonly isDismissed?: true;
@@ -41,15 +46,17 @@ interface Run {
 }
 
 const POLL_MS = tunable('LATE_WRITES_POLL_MS', 3_000);
+/** Marks read the catalogs of every database, so only some polls compare them. */
+const POLLS_PER_MARKS = 10;
 const READ_TIMEOUT_MS = 600_000;
 /** How long failing reads are repeated after the end of a watch. */
 const OVERTIME_MS = 600_000;
 /** Without writes, the position is stored only after this much WAL. */
 const UNSTORED_BYTES_MAX = 1024 ** 2;
 
-export function newWatch(untilMs: number, verifiedLsn: Lsn, branchLsn?: Lsn): string {
+export function newWatch(untilMs: number, verifiedLsn: Lsn, branchLsn?: Lsn, marks?: Marks): string {
   const position = { readLsn: branchLsn ?? verifiedLsn, resumeLsn: verifiedLsn, ...(branchLsn && { branchLsn }) };
-  return JSON.stringify({ untilMs, ...position, counts: [], room: LATE_WRITES_MAX } satisfies Watch);
+  return JSON.stringify({ untilMs, ...position, counts: [], room: LATE_WRITES_MAX, marks } satisfies Watch);
 }
 
 export function watchOf({ watch }: FollowRow): Watch | undefined {
@@ -64,15 +71,16 @@ export function isWatched(row: FollowRow): boolean {
 export function needsAttention(row: FollowRow): boolean {
   const watch = watchOf(row);
   if (watch === undefined || watch.isDismissed) return false;
-  return isWatched(row) || watch.counts.length > 0 || watch.error !== undefined;
+  return isWatched(row) || watch.counts.length > 0 || watch.changes !== undefined || watch.error !== undefined;
 }
 
 export function describeCutoverWatch(row: FollowRow): CutoverWatch {
-  const { untilMs, counts, error, isDismissed = false } = watchOf(row)!;
+  const { untilMs, counts, changes = [], error, isDismissed = false } = watchOf(row)!;
   return {
     ...{ until: formatTimestampMs(untilMs), is_active: isWatched(row), is_dismissed: isDismissed },
     late_write_count: counts.reduce((sum, [, count]) => sum + count, 0),
     tables: counts.map(([table, count]) => ({ table, late_write_count: count })),
+    other_changes: [...changes],
     ...(error !== undefined && { error }),
   };
 }
@@ -108,12 +116,13 @@ export class LateWrites {
   }
 
   /** Reads all that the slot has now. Resolves to false after a failure, which the watch then shows. */
-  async read(id: string): Promise<boolean> {
+  async read(id: string, comparesMarks: boolean): Promise<boolean> {
     const run = this.#runs.get(id);
     if (run === undefined) return false;
     return run.turn.run(async () => {
       try {
         while (!(await this.#readOnce(id, run)));
+        if (comparesMarks) await this.#compareMarks(id, run.stop.signal);
         return true;
       } catch (error) {
         run.reader = undefined;
@@ -123,10 +132,16 @@ export class LateWrites {
     });
   }
 
+  async readMarks(row: FollowRow, signal: AbortSignal): Promise<Marks> {
+    const { readMarks } = await import('../../follow/late-writes/marks.ts');
+    const spec = { method: row.method, source: this.#records.sourceOf(row), exclusions: exclusionsOf(row) };
+    return readMarks(spec, AbortSignal.any([signal, AbortSignal.timeout(READ_TIMEOUT_MS)]));
+  }
+
   /** Ends the watch and its warnings. The writes stay stored. */
   dismiss(id: string): void {
     this.stop(id);
-    this.#change(id, { isOver: true, isDismissed: true });
+    this.#change(id, { isOver: true, isDismissed: true, marks: undefined });
   }
 
   writesOf({ id, sealed_late_writes: sealed }: FollowRow): LateWrite[] {
@@ -135,13 +150,13 @@ export class LateWrites {
 
   async #poll(id: string, signal: AbortSignal): Promise<void> {
     const { now } = this.#parts.context;
-    for (let endedAtMs: number | undefined; ;) {
+    for (let poll = 1, endedAtMs: number | undefined; ; poll++) {
       await sleep(POLL_MS, undefined, { signal });
       if (now() >= watchOf(this.#records.find(id)!)!.untilMs) endedAtMs ??= now();
-      const isRead = await this.read(id);
+      const isRead = await this.read(id, endedAtMs !== undefined || poll % POLLS_PER_MARKS === 0);
       signal.throwIfAborted();
       if (endedAtMs === undefined || !(isRead || now() - endedAtMs >= OVERTIME_MS)) continue;
-      this.#change(id, { isOver: true });
+      this.#change(id, { isOver: true, marks: undefined });
       return this.#onOver();
     }
   }
@@ -168,6 +183,17 @@ export class LateWrites {
       await advanceSlot(client, id, resumeLsn);
     });
     return isAtEnd;
+  }
+
+  async #compareMarks(id: string, signal: AbortSignal): Promise<void> {
+    const row = this.#records.find(id)!;
+    const { marks, changes = [] } = watchOf(row)!;
+    if (marks === undefined) return;
+    const now = await this.readMarks(row, signal);
+    signal.throwIfAborted();
+    // A new or dropped object changes the mark of its schema.
+    const changed = Object.keys(now).filter((subject) => subject in marks && marks[subject] !== now[subject]);
+    if (changed.length > 0) this.#change(id, { changes: [...new Set([...changes, ...changed])] });
   }
 
   #store(row: FollowRow, watch: Watch, { writes, counts, readLsn, resumeLsn }: Reading): void {

@@ -44,6 +44,12 @@ export function newLeftoverSlot(follow: FollowRow, cause: LeftoverSlotRow['cause
   return { id: randomUUID(), slot_name: id, ...place, cause, reason: null, created_at: at };
 }
 
+/** Returns true if a physical cutover has left the branch with the passwords that its roles had in the source. */
+export function keepsSourcePasswords(metadata: Metadata, branch: BranchRow): boolean {
+  const last = lastFollowOf(metadata, branch.project_id);
+  return last?.stop_reason === CUT_OVER && last.method === 'physical' && last.branch_id === branch.id;
+}
+
 /** Returns `ComputeSpec.leavesFollow` for the first start of a branch's primary. */
 export function methodLeftBy(metadata: Metadata, branch: BranchRow): FollowMethod | undefined {
   if (branch.follow_method !== null) return undefined;

@@ -1,4 +1,5 @@
 /** The interfaces between the broker, which provides test databases, and its clients and the platform. */
+import type { Database as ListedDatabase } from '../../api/v2/databases.ts';
 import type { RowDifference } from '../../api/v2/diffs.ts';
 
 /** A test database: a branch together with the endpoint through which it is reached. */
@@ -51,6 +52,8 @@ export type Recycle = (database: Database) => Promise<Database | undefined> | un
 export interface BrokerHost {
   /** Returns the host to connect to, if the host in the platform's connection string is not reachable. */
   clientHost?(url: string): string | undefined;
+  /** Returns the role of a test database's connection string. The default is the role that can run migrations. */
+  roleOf?(database: ListedDatabase): string | undefined;
   /** Returns `url` with the parameters that verify the platform's certificate. */
   verified?(url: string): Promise<string>;
   /**

@@ -280,9 +280,11 @@ export class TestBranches {
 
   async #reachableUrl({ branch, databases, connection_uris: uris = [] }: BranchCreated): Promise<string> {
     const first = uris.find(({ connection_parameters: { database } }) => database === databases[0]?.name);
-    // The response has the string of a followed application, but a test also runs migrations.
-    if (databases[0]?.application_roles !== undefined) {
-      const query = { branch_id: branch.id, database_name: databases[0].name, role_name: databases[0].login_role };
+    const [listed] = databases;
+    // The response has the string of a followed application, but a template also runs migrations.
+    const wanted = listed && (this.#host.roleOf?.(listed) ?? (listed.application_roles && listed.login_role));
+    if (wanted !== undefined) {
+      const query = { branch_id: branch.id, database_name: listed!.name, role_name: wanted };
       const uri = await this.#uriOf(query);
       const host = this.#host.clientHost?.(uri);
       return host === undefined ? uri : this.#uriOf({ ...query, host });

@@ -23,7 +23,8 @@ const SETUP = `DROP ROLE rds_superuser; ALTER ROLE app BYPASSRLS; GRANT pg_read_
   GRANT SELECT ON orders TO viewer; INSERT INTO orders VALUES (-1, 'old'), (-2, 'old');
   CREATE TABLE bills (tenant text PRIMARY KEY); INSERT INTO bills VALUES ('web'), ('other');
   ALTER TABLE bills OWNER TO web, ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
-  CREATE POLICY mine ON bills USING (tenant = user)`;
+  CREATE POLICY mine ON bills USING (tenant = user);
+  SET ROLE app; SELECT lo_from_bytea(4242, 'a'); RESET ROLE`;
 /** The index keeps the order of C, and claims that of another version of ICU. */
 const OTHER_LIBRARY = `CREATE TABLE tags (tag text COLLATE "C" PRIMARY KEY);
   INSERT INTO tags SELECT chr(c) || n FROM generate_series(65, 122) AS c, generate_series(1, 10) AS n;
@@ -33,6 +34,10 @@ const OTHER_LIBRARY = `CREATE TABLE tags (tag text COLLATE "C" PRIMARY KEY);
     WHERE indrelid = 'tags'::regclass`;
 const FOUND_BY_INDEX = `SET client_min_messages = error; SET enable_seqscan = off;
   SELECT count((SELECT 1 FROM tags WHERE tag = chr(c) || 1)) FROM generate_series(65, 122) AS c`;
+const OTHER_CHANGES = `SET default_transaction_read_only = off; COMMIT; CREATE INDEX ON orders (item);
+  SELECT nextval('orders_id_seq'), lo_put(4242, 0, 'b')`;
+/** With the physical method, this table would add a note to the first cutover. */
+const UNLOGGED = 'CREATE UNLOGGED TABLE cache (id int)';
 const LATE_WRITES = [
   `INSERT INTO orders VALUES (1001, 'it''s late'), (1002, NULL); UPDATE orders SET item = 'new' WHERE id = -1`,
   'BEGIN; INSERT INTO orders VALUES (1003); ROLLBACK',
@@ -93,7 +98,7 @@ for (const method of METHODS) {
 
     before(async () => {
       source = await FollowedSource.create({ settings: SETTINGS });
-      await source.sql(method === 'physical' ? `${SETUP}; ${OTHER_LIBRARY}` : SETUP, 'postgres');
+      await source.sql(`${SETUP}; ${method === 'physical' ? OTHER_LIBRARY : UNLOGGED}`, 'postgres');
       project = await follow(source, method, method);
     });
     after(() => source?.[Symbol.asyncDispose]());
@@ -103,7 +108,14 @@ for (const method of METHODS) {
       assert.equal(await platform.psql('TABLE bills', child.uri), 'web');
       const owner = await uriOf(project, 'dev', '--role', 'stratadb_owner');
       assert.equal(await platform.psql('SELECT count(*) > 0 FROM tools.pg_stat_statements', owner), 't');
-      if (method === 'logical') return;
+      if (method === 'logical') {
+        const program = ['--', process.execPath, '-p', 'process.env.PGUSER'];
+        const exec = async (...args: string[]) =>
+          (await platform.cli(['exec', '--project', project.id, '--parent', 'dev', ...args, ...program])).stdout;
+        assert.equal(await exec(), 'web\n');
+        assert.equal(await exec('--role', 'stratadb_owner'), 'stratadb_owner\n');
+        return;
+      }
       assert.notEqual(await source.sql(FOUND_BY_INDEX), '58');
       assert.equal(await platform.psql(FOUND_BY_INDEX, owner), '58');
       // Only the first start of a copy is tested with this index, because each cutover would repeat that start.
@@ -138,8 +150,10 @@ for (const method of METHODS) {
       await cutover.succeeds();
       const url = new URL(await uriOf(project, '--role', 'stratadb_owner'));
       assert.equal(await platform.psql('SELECT id FROM orders WHERE id > 0 ORDER BY 1', url.href), acknowledged);
-      if (method === 'physical') await platform.cli(['roles', 'reset-password', 'web', '--project', project.id]);
-      assert.equal(await platform.psql('DELETE FROM orders WHERE id = 1; TABLE bills', await uriOf(project)), 'web');
+      const web = new URL(await uriOf(project));
+      assert.equal(web.password === '', method === 'physical');
+      web.password ||= encodeURIComponent(SOURCE_PASSWORD);
+      assert.equal(await platform.psql('DELETE FROM orders WHERE id = 1; TABLE bills', web.href), 'web');
     });
 
     test('writes after the cutover are reported once with their rows, also across a crash', async () => {
@@ -169,6 +183,15 @@ for (const method of METHODS) {
       assert.match((await platform.cli(['follow', 'status'])).stdout, /5 writes that the branch lacks.*it's late/s);
       assert.match(await failure(platform.cli(['doctor'])), /5 writes that the branch lacks/);
       assert.doesNotMatch(platform.logs(), /it's late/);
+
+      const route = 'GET /projects/:project/follow/late_writes';
+      const changes = async () => (await request(platform, route, { project: project.id })).follow.watch!.other_changes;
+      assert.deepEqual(await changes(), []);
+      const expected = ['sequence shop.public.orders_id_seq', 'the large objects of shop', 'the schema of shop'];
+      if (method === 'logical') expected.push('unlogged table shop.public.cache');
+      await source.sql(`${OTHER_CHANGES}; ${method === 'logical' ? 'INSERT INTO cache VALUES (1)' : ''}`, 'postgres');
+      await waitUntil(async () => (await changes()).length >= expected.length, 'the other changes are found');
+      assert.deepEqual((await changes()).toSorted(), expected);
       await platform.cli(['follow', 'stop', project.id, '--yes']);
       assert.deepEqual(await source.replicationObjects(), []);
       assert.deepEqual((await request(platform, 'GET /follows', {})).follows, []);

@@ -10,6 +10,8 @@ export const LATE_WRITES_MAX = 10_000;
 export const LATE_BYTES_MAX = 4 * 1024 ** 2;
 export const LATE_ROW_BYTES_MAX = 256 * 1024;
 
+const CHANGES_SHOWN = 8;
+
 const row = map(nullable(text));
 
 export const lateWrite = record(
@@ -29,6 +31,7 @@ export const cutoverWatch = record(
     is_dismissed: described(flag, 'True once an admin has ended the watch, which ends its warnings'),
     late_write_count: count,
     tables: list(record({ table: text, late_write_count: count })),
+    other_changes: described(list(text), 'The schemas, sequences, large objects and unlogged tables that have changed'),
   },
   { error: described(text, 'Why the last read has failed. Later writes are unknown.') },
 );
@@ -41,11 +44,22 @@ export function describeLateWrite(write: LateWrite): string {
   return [at, operation, table, rows || (location && `at ctid ${location}`)].filter(Boolean).join(' ');
 }
 
+/** Returns true if the branch lacks a change of the source, or may lack one. */
+export function hasFindings(watch: CutoverWatch): boolean {
+  return watch.late_write_count > 0 || watch.other_changes.length > 0 || watch.error !== undefined;
+}
+
 export function describeWatch({ late_write_count: total, tables, error, ...watch }: CutoverWatch): string {
   const where = tables.map(({ table, late_write_count: each }) => `${table}: ${each}`).join(', ');
   const writes = `${total} ${total === 1 ? 'write' : 'writes'} that the branch lacks${where && ` (${where})`}`;
+  const changes = watch.other_changes;
+  const more = changes.length > CHANGES_SHOWN ? ` and ${changes.length - CHANGES_SHOWN} more` : '';
+  const found = [
+    ...(total > 0 ? [`had ${writes}`] : []),
+    ...(changes.length > 0 ? [`changed ${changes.slice(0, CHANGES_SHOWN).join(', ')}${more}`] : []),
+  ].join(', and has ');
   return [
-    total > 0 ? `after the cutover, the source has had ${writes}` : 'no write was found after the cutover',
+    found === '' ? 'no write was found after the cutover' : `after the cutover, the source has ${found}`,
     ...(watch.is_active ? [`watching the source until ${watch.until}`] : []),
     ...(error === undefined ? [] : [`could not read the source: ${error}`]),
   ].join('; ');

@@ -78,7 +78,7 @@ export function registerFollows({ serve, control }: ApiScope): void {
       warnings.push(`could not give the roles their connection strings (${error.message}): ${hint}`);
       return [];
     });
-    await follows.readLateWrites(params.project);
+    await follows.readLateWrites(params.project, false);
     return { follow: current(params.project), left_in_source: left, table_count: tableCount, notes, logins, warnings };
   });
 

@@ -4,6 +4,8 @@ import { QUOTA_FIELDS, readQuota } from '../../../api/settings/quotas.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { Control } from '../../control.ts';
 import { chooseBuild } from '../../core/pg-builds.ts';
+import { DEFAULT_ROLE_NAME } from '../../core/identifiers.ts';
+import { keepsSourcePasswords } from '../../metadata/follows.ts';
 import { providePassword } from '../../branches/new-passwords.ts';
 import { withDefaultPgSettings } from '../../endpoints/pg-settings.ts';
 import { checkPreloadLibraries } from './extension-routes.ts';
@@ -158,8 +160,11 @@ export function registerProjects({ serve, show, control }: ApiScope): void {
     if (endpoint_id !== undefined) access.requireOnEndpoint('branch.connect', projectId, endpoint_id);
     const endpoint = control.endpointFor(projectId, branchId, endpoint_id);
     await control.endpoints.catalogSync.refreshOrWake(control.branches.get(projectId, endpoint.branch_id));
-    await providePassword(control, control.branches.get(projectId, endpoint.branch_id), role_name);
-    control.knownPassword(endpoint.branch_id, role_name);
+    const branch = control.branches.get(projectId, endpoint.branch_id);
+    await providePassword(control, branch, role_name);
+    // The refusal advises a new password, which would lock out the application that has moved here.
+    const isKept = role_name !== DEFAULT_ROLE_NAME && keepsSourcePasswords(control.context.metadata, branch);
+    if (!isKept) control.knownPassword(branch.id, role_name);
     const options = {
       host,
       remoteHost: remoteHostOf(request),

@@ -196,6 +196,6 @@ function assertAsynchronous({ standbys, application }: { standbys: string; appli
   if (problem !== undefined) throw new StrataError('conflict', `${problem}: ${NAME_THE_STANDBYS}`);
 }
 
-function writeCount(table: string): string {
+export function writeCount(table: string): string {
   return ['inserted', 'updated', 'deleted'].map((kind) => `pg_stat_get_tuples_${kind}(${table})`).join(' + ');
 }
