@@ -42,8 +42,10 @@ export async function excludePartialCommits(
     if (row.deleted_at !== null || home?.completeAtMs === undefined || others.length === 0) continue;
     const tails: WalTail[] = [];
     for (const shard of [home, ...others]) tails.push(await readTail(wal, shard));
-    // The estimate is on a safekeeper's clock, which may be ahead of the clocks that date the commits.
-    const lastMs = Math.min(home.completeAtMs, Math.max(...tails.map(({ lastCommitMs }) => lastCommitMs)));
+    // The branch is restored to the earliest estimate of a shard. That is on a safekeeper's clock, which may be ahead
+    // of the clocks that date the commits.
+    const estimateMs = Math.min(...[home, ...others].map((shard) => shard.completeAtMs ?? Infinity));
+    const lastMs = Math.min(estimateMs, Math.max(...tails.map(({ lastCommitMs }) => lastCommitMs)));
     const sinceMs = Math.max(lastMs - WINDOW_MS, currentLayout(metadata, row)!.sinceUs / 1000);
     const completeAtMs = Math.min(home.completeAtMs, firstPartialCommitMs(tails, sinceMs) - 1);
     timelines.set(home.timelineId, { ...home, completeAtMs });
