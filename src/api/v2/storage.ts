@@ -111,8 +111,9 @@ export const storageRoutes = {
   'POST /drills': {
     action: 'platform.manage',
     summary: 'Record the result of a drill that the client has run. Without an error, the drill has passed.',
-    body: exactObject({ object_store_id: text, error: { type: 'string', maxLength: 1000 } as const }, [
+    body: exactObject({ object_store_id: text, location: text, error: { type: 'string', maxLength: 1000 } as const }, [
       'object_store_id',
+      'location',
     ]),
     response: record({}),
   },

@@ -145,7 +145,8 @@ async function recordDrill(context: CliContext, tools: RecoveryTools, url: strin
   const { api } = selectPlatform(undefined, context);
   const id = await tools.storeId(url);
   if (id === undefined) throw new CliError('the object store names no platform');
-  const body = { object_store_id: id, error: error?.slice(0, ERROR_LENGTH_MAX) };
+  const location = /^\w+:/.test(url) ? url : resolve(url);
+  const body = { object_store_id: id, location, error: error?.slice(0, ERROR_LENGTH_MAX) };
   await api.request('POST /drills', { body, timeoutMs: RECORD_TIMEOUT_MS });
 }
 

@@ -17,8 +17,8 @@ export interface CopyAdmin {
 export interface DrillAdmin {
   /** Null ends the drills. */
   schedule(intervalMs: number | null): void;
-  /** Records a drill that ran elsewhere. Throws `conflict` if it read the store of another platform. */
-  record(objectStoreId: string, error: string | undefined): void;
+  /** Records a drill that ran elsewhere. Throws `conflict` if it read another store, or a copy of this one. */
+  record(objectStoreId: string, location: string, error: string | undefined): void;
   metrics(): Metric[];
 }
 
@@ -35,7 +35,7 @@ export function registerCopies({ serve, control }: ApiScope, copies: CopyAdmin, 
     return { interval_seconds: seconds };
   });
   serve('POST /drills', ({ body }) => {
-    copies.drills.record(body.object_store_id, body.error);
+    copies.drills.record(body.object_store_id, body.location, body.error);
     return {};
   });
   serve('POST /object_store/move', async ({ body }) => {

@@ -44,7 +44,7 @@ test('every route is specified by Neon or Strata, and responds as specified', as
   await api.ok(200, 'GET', '/allowed_extensions');
   await api.ok(200, 'GET', '/copies');
   for (const seconds of [60, null]) await api.ok(200, 'PUT', '/drill_schedule', { interval_seconds: seconds });
-  await api.ok(200, 'POST', '/drills', { object_store_id: 'ours' });
+  await api.ok(200, 'POST', '/drills', { object_store_id: 'ours', location: 's3://bucket' });
   await api.ok(202, 'POST', '/object_store/move', { location: 's3://bucket/prefix' });
   await api.ok(200, 'GET', '/recovery_key');
   await api.ok(200, 'POST', '/recovery_key/reveal');

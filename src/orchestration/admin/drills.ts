@@ -24,6 +24,7 @@ import type { DrillAdmin } from '../../control/admin/copy-routes.ts';
 import type { StoreOwnership } from '../../control/core/store-ownership.ts';
 import type { Settings } from '../../control/metadata/settings.ts';
 import type { ObjectStore } from '../../object-store/object-store.ts';
+import { isSameLocation } from '../../object-store/open-object-store.ts';
 import { withoutPgVariables } from '../../postgres/pg-variables.ts';
 import type { PlatformKeys } from '../storage/platform-keys.ts';
 
@@ -80,10 +81,13 @@ export class Drills implements DrillAdmin {
     this.#waking.abort();
   }
 
-  record(objectStoreId: string, error: string | undefined): void {
-    const { settings } = this.#options;
+  record(objectStoreId: string, location: string, error: string | undefined): void {
+    const { settings, place } = this.#options;
     if (objectStoreId !== settings.get('object-store-id'))
       throw new StrataError('conflict', 'the drill has read the object store of another platform');
+    // A copy has the same ID, and says nothing about the original.
+    if (!isSameLocation(location, place().url))
+      throw new StrataError('conflict', `the drill has read ${location}, but the platform uses ${place().url}`);
     settings.noteRecovery('drill', error);
     this.#waking.abort();
   }
@@ -157,17 +161,20 @@ export class Drills implements DrillAdmin {
     const intervalMs = Math.min(schedule.intervalMs, last?.error === undefined ? Infinity : RETRY_MS);
     const ageMs = Date.now() - (last?.atMs ?? 0);
     if (ageMs >= 0 && ageMs < intervalMs) return intervalMs - ageMs;
+    const { url } = place();
     this.#noteBeginning(Date.now());
     const limit = { step: 'the drill', limitMs: DRILL_MS_MAX, outcome: 'see logs/drill.log' };
     const error = await withTimeLimit(limit, (expiry) =>
       this.#drill(AbortSignal.any([expiry, this.#closing.signal])),
     ).catch((thrown: unknown) => toStrataError(thrown).message);
-    if (!this.#closing.signal.aborted) {
+    // After a move, the result says nothing about the new store.
+    const hasMoved = place().url !== url;
+    if (!this.#closing.signal.aborted && !hasMoved) {
       settings.noteRecovery('drill', error);
       log[error === undefined ? 'info' : 'error']({ reason: error }, `a drill has ${error ? 'failed' : 'passed'}`);
     }
     this.#noteBeginning(undefined);
-    return 0;
+    return hasMoved ? POLL_MS : 0;
   }
 
   /** Resolves to the reason of a failure. */

@@ -108,6 +108,12 @@ export class StoreMove implements StoreMover {
     const directory = directoryOfStore(location);
     if (directory !== undefined) {
       assertApart(directory, { dataDirectory: host.directory.path, objectStoreUrl: current });
+      // The next start would reject a store that overlaps the scheduled backups.
+      const backups = chooseBackups(undefined, this.#settings, current);
+      if (backups !== undefined) {
+        const objectStoreUrl = absoluteLocation(backups.location);
+        assertApart(directory, { dataDirectory: host.directory.path, objectStoreUrl });
+      }
       if (isInMemory(directory) && !isInMemory(host.directory.path))
         throw new StrataError('bad-request', `${directory} is in memory, so a reboot would lose it: choose a disk`);
     }

@@ -126,6 +126,7 @@ test('a move outlasts its services, keeps the backups, and retires a directory',
   const args = (root: string) => ['--object-store', join(root, 'old'), '--no-encrypt', '--backup-to', join(root, 'b')];
   const { root, platform, copies, ...steps } = await setUp(context, args);
   const url = join(root, 'store');
+  assert.match(await failure(platform.cli(['object-store', 'move', join(root, 'b/store')])), /separate directory/);
   await steps.underWrites(async () => {
     const { resume } = await steps.pausedMove('held', url);
     const services = platform.descendants().filter(({ command }) => / (pageserver|safekeeper \d)$/.test(command));
