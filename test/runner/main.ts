@@ -67,7 +67,7 @@ function checkOptions(): void {
   if (options['save-durations'] && options.slow) throw new Error('the durations are those of the default suite');
   if (!options['require-programs']) return;
   const missing = Object.entries(programs)
-    .filter(([name, reason]) => name.startsWith('no') && reason !== false)
+    .filter(([name, reason]) => name.startsWith('no') && typeof reason === 'string')
     .filter(([name]) => name !== 'noOldestSysroot' || process.arch === 'x64')
     .map(([, reason]) => `\n  ${reason}`);
   if (missing.length > 0) throw new Error(`this run needs the programs of .ci/install, but${missing.join('')}`);
