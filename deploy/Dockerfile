@@ -9,7 +9,7 @@ FROM ${MICROMAMBA_IMAGE} AS micromamba
 
 FROM ${BASE_IMAGE} AS base
 # libnss-unknown gives a name to a user ID that the container runtime assigns. initdb and psql fail without one.
-RUN apt-get update && apt-get install -y --no-install-recommends tini libstdc++6 libnss-unknown \
+RUN apt-get update && apt-get install -y --no-install-recommends tini libatomic1 libstdc++6 libnss-unknown \
  && apt-get clean && rm -rf /var/lib/apt/lists/* \
  && useradd --non-unique --uid 1000 --user-group --home-dir /tmp strata \
  && install -d -o 1000 -g 1000 /data
@@ -37,7 +37,7 @@ RUN --mount=type=cache,target=/var/cache/mamba install-postgres ${POSTGRES_MAJOR
 
 FROM tools AS dependencies
 # This Node only runs npm. Strata's own Node is in package-lock.json.
-RUN --mount=type=cache,target=/var/cache/mamba micromamba create -y --always-copy -p /opt/npm nodejs=24
+RUN --mount=type=cache,target=/var/cache/mamba micromamba create -y --always-copy -p /opt/npm nodejs=26
 WORKDIR /build
 COPY package.json package-lock.json ./
 COPY runtime/package.json runtime/

@@ -13,7 +13,7 @@
 # Give the last two variables the environment scope `database/*`, so that other jobs do not get them.
 .database:
   stage: test
-  image: node:24
+  image: node:26
   resource_group: database-$CI_MERGE_REQUEST_IID
   variables:
     BRANCH: mr-$CI_MERGE_REQUEST_IID

@@ -37,6 +37,9 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: npm ci
 
       - name: Install Strata's client
@@ -79,6 +82,9 @@ jobs:
       github.event.pull_request.head.repo.full_name == github.repository && github.actor != 'dependabot[bot]'
     runs-on: ubuntu-latest
     steps:
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - name: Install Strata's client
         run: |
           if [ -n "$STRATA_CA" ]; then

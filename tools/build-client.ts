@@ -1,6 +1,6 @@
 /**
  * Builds the client package, `src/cli/build/strata-client-VERSION.tgz`, which the platform serves. It has the CLI
- * without the server, and the library. It is JavaScript and WebAssembly for Node 20, without dependencies or scripts.
+ * without the server, and the library. It is JavaScript and WebAssembly for Node 26, without dependencies or scripts.
  */
 import { cpSync, globSync, mkdirSync, mkdtempSync, readFileSync, renameSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
@@ -25,7 +25,7 @@ export async function buildClient(): Promise<string> {
     await buildCode(join(root, 'dist'));
     const manifest = {
       ...{ name: CLIENT_PACKAGE_NAME, version, private: true, description: 'The client of a Strata platform', license },
-      ...{ type: 'module', engines: { node: '>=20.18' }, bin: { strata: 'dist/strata.js' }, main, exports },
+      ...{ type: 'module', engines: { node: '>=26' }, bin: { strata: 'dist/strata.js' }, main, exports },
     };
     writeFileSync(join(root, 'package.json'), `${JSON.stringify(manifest, undefined, 2)}\n`);
     cpSync(join(ROOT, 'LICENSE'), join(root, 'LICENSE'));
@@ -48,8 +48,7 @@ export async function buildClient(): Promise<string> {
 
 async function buildCode(target: string): Promise<void> {
   const bundles = await bundleSources(CLIENT.entry, target, {
-    target: 'node20',
-    inject: [join(SOURCE, CLIENT.polyfills)],
+    target: 'node26',
     plugins: [withoutServerCommands],
     // libpg-query reads its WebAssembly file from this directory.
     define: { __dirname: 'import.meta.dirname' },

@@ -1,5 +1,5 @@
 /**
- * Builds `dist/library/`, which each package exports: one CommonJS bundle for Node 20 with its declarations, and an ES
+ * Builds `dist/library/`, which each package exports: one CommonJS bundle for Node 26 with its declarations, and an ES
  * module that re-exports it.
  */
 import { execFileSync } from 'node:child_process';
@@ -18,7 +18,7 @@ export async function buildLibrary(target: string): Promise<Metafile> {
     bundle: true,
     format: 'cjs',
     platform: 'node',
-    target: 'node20',
+    target: 'node26',
     define: { 'import.meta.dirname': '__dirname', 'import.meta.url': '__filename' },
     metafile: true,
     logLevel: 'warning',

@@ -20,7 +20,7 @@ const TARGET = resolve(import.meta.dirname, '../dist');
 
 rmSync(TARGET, { recursive: true, force: true });
 const bundles = await bundleSources('main.ts', TARGET, {
-  target: 'node24',
+  target: 'node26',
   sourcemap: 'linked',
   sourcesContent: false,
   external: ['libpg-query'], // libpg-query is not bundled, because it reads a file from its own package.

@@ -17,11 +17,10 @@ test('the client can import its libraries, and the types of the server', () => {
   assert.equal(check("import { Command } from 'commander';\nimport type { A } from './admin/start.ts';"), '');
 });
 
-test('server code, native code and newer built-ins are rejected, however a command reaches them', () => {
+test('server code and native code are rejected, however a command reaches them', () => {
   assert.match(check("import {\n  a,\n} from '../pageserver/main.ts';"), /cannot import pageserver\/main\.ts/);
   assert.match(check("await import('./admin/start.ts');"), /cannot import cli\/admin\/start\.ts/);
   assert.match(check("import '../base/native-library.ts';"), /cannot import base\/native-library\.ts/);
   assert.match(check("import fastify from 'fastify';"), /cannot import fastify/);
   assert.match(check("spawn(join(import.meta.dirname, 'child.ts'));"), /^src\/cli\/child\.ts: .*node:sqlite/);
-  assert.match(check('await Array.fromAsync(lines);'), /Node 20 has no Array\.fromAsync/);
 });

@@ -1,4 +1,4 @@
-/** Checks that the client package (build-client.ts) contains no server code, and nothing that Node 20 lacks. */
+/** Checks that the client package (build-client.ts) contains no server code. */
 import { readFileSync } from 'node:fs';
 import { dirname, join } from 'node:path';
 import { SCRIPT_NAME, SOURCE } from './bundle-sources.ts';
@@ -6,12 +6,6 @@ import { CLIENT } from './layout.ts';
 
 /** Matches a static import that is not only of types (group 1), or a dynamic import (group 2). */
 const IMPORT = /^(?:import|export) (?!type )(?:[^;'=]* from )?'([^']+)';|\bimport\('([^']+)'\)/gm;
-/**
- * The built-ins that the type check accepts, but that neither Node 20 nor the polyfills provide. An optional call is
- * allowed.
- */
-const NAMES = 'Array.fromAsync AsyncDisposableStack import.meta.main globSync getSystemErrorMessage getCACertificates';
-const TOO_NEW = new RegExp(`\\b(?:${NAMES.split(' ').join('|')})\\b(?!\\?\\.)`);
 
 /** `read` returns the text of a module. Its paths are relative to src/. */
 export function clientViolations(read = (path: string) => readFileSync(join(SOURCE, path), 'utf8')): string[] {
@@ -20,8 +14,6 @@ export function clientViolations(read = (path: string) => readFileSync(join(SOUR
   for (const path of modules) {
     const code = read(path);
     const reject = (reason: string) => violations.push(`src/${path}: is in the client package, and ${reason}`);
-    const tooNew = TOO_NEW.exec(code)?.[0];
-    if (tooNew !== undefined) reject(`Node 20 has no ${tooNew}`);
     for (const [, name] of code.matchAll(SCRIPT_NAME)) modules.add(join(dirname(path), `${name}.ts`));
     for (const [, eager, lazy] of code.matchAll(IMPORT)) {
       const name = eager ?? lazy!;

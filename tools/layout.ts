@@ -48,7 +48,6 @@ export const ALLOWED: Readonly<Record<string, readonly string[]>> = {
 export const CLIENT = {
   entry: 'cli/main.ts',
   library: 'library/strata.ts',
-  polyfills: 'base/process/polyfills.ts',
   directories: ['base', 'postgres', 'api', 'pg-tools', 'sharding', 'library', 'mcp', 'cli'],
   /** The package has every command of this table, except those of `serverCommands`. */
   commandTable: 'cli/program.ts',
@@ -56,7 +55,7 @@ export const CLIENT = {
     ...['start', 'stop', 'run', 'cluster-setup', 'backup', 'wal'].map((name) => `cli/admin/${name}.ts`),
     ...['cli/recovery/recover.ts', 'cli/data/export.ts', 'cli/leases/test-platform.ts'],
   ],
-  /** Prefixes of modules that compile or load native code, or that Node 20 lacks. */
+  /** Prefixes of modules that compile or load native code, or that only the server needs. */
   forbidden: ['base/native-library', 'base/heap/', 'base/process/service-process', 'base/zstd', 'node:sqlite'],
   /** The libraries, which are all JavaScript or WebAssembly. */
   libraries: [

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { CRC32C_INIT, crc32c, crc32cExtend, crc32cFinish } from './crc32c.ts';
 
 test('crc32c matches the published test vectors (RFC 3720, appendix B.4)', () => {

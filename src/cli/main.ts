@@ -1,13 +1,12 @@
 /**
  * The executable of the client package (tools/build-client.ts): the CLI without the server. It and everything that it
- * imports must run on Node 20 and on any operating system. `npm run boundaries` checks those imports.
+ * imports must run on any operating system. `npm run boundaries` checks those imports.
  */
 import { packageVersion } from '../base/process/package-version.ts';
 import { hideSecretArguments } from '../base/process/process-title.ts';
 
-const [major = 0, minor = 0] = process.versions.node.split('.').map(Number);
-if (major < 20 || (major === 20 && minor < 18)) {
-  console.error(`strata: Node ${process.versions.node} is too old: install Node 20.18 or later`);
+if (Number.parseInt(process.versions.node) < 26) {
+  console.error(`strata: Node ${process.versions.node} is too old: install Node 26 or later`);
   process.exit(1);
 }
 

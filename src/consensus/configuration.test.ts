@@ -1,5 +1,5 @@
 import assert from 'node:assert/strict';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { test } from 'node:test';
 import {
   abandonedConfiguration,
@@ -35,7 +35,7 @@ test('a quorum of a joint configuration is a majority of both sets', () => {
 
 test('the quorums of consecutive configurations intersect', () => {
   fc.assert(
-    fc.property(sets, sets, fc.boolean(), fc.infiniteStream(fc.boolean()), (before, after, isDone, coin) => {
+    fc.property(sets, sets, fc.boolean(), fc.iterator(fc.boolean()), (before, after, isDone, coin) => {
       const from: Configuration = { version: 1, members: before };
       const joint = jointConfiguration(from, after);
       const to = isDone ? finalConfiguration(joint) : abandonedConfiguration(joint);

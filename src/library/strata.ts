@@ -1,7 +1,7 @@
 /**
  * The entry point of the package. Everything that it exports is public API (docs/reference/library.md).
  *
- * It runs in the user's process, so it and its imports must work on Node 20, as CommonJS, and on any operating system.
+ * It runs in the user's process, so it and its imports must work as CommonJS, and on any operating system.
  */
 import { StrataError } from '../base/errors.ts';
 import { HttpClient } from './broker/api.ts';

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { crc32 } from 'node:zlib';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { ObjectSeries } from './object-series.ts';
 import { isObjectError, listAll, ObjectStoreError, storeTimeMs } from './object-store.ts';
 import type { ObjectStore } from './object-store.ts';

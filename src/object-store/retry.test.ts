@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { Random } from '../../test/simulation/random.ts';
 import { FaultyStore, randomFaults, StoreCrash } from './faulty-store.ts';
 import { FileSystemStore } from './file-system-store.ts';

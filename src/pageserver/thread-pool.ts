@@ -24,7 +24,7 @@ interface ResultMessage<Result> {
 /** What a job returns in its thread: the result, and the memory in it that moves to the main thread. */
 export interface JobOutcome<Result> {
   readonly result: Result;
-  readonly transfer?: readonly Transferable[];
+  readonly transfer?: Transferable[];
 }
 
 const DEFAULT_THREADS_MAX = 8;
@@ -155,7 +155,7 @@ export function serveJobs<Job, Result>(run: (job: Job) => JobOutcome<Result> | P
   const serve = async ({ id, job }: JobMessage<Job>): Promise<void> => {
     try {
       const { result, transfer } = await run(job);
-      parentPort?.postMessage({ id, result } satisfies ResultMessage<Result>, transfer);
+      parentPort?.postMessage({ id, result } satisfies ResultMessage<Result>, { transfer });
     } catch {
       // The main thread repeats the work, and reports the error if it occurs again.
       parentPort?.postMessage({ id, result: undefined } satisfies ResultMessage<Result>);

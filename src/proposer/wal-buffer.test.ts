@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { WalBuffer } from './wal-buffer.ts';
 
 test('the WAL buffer returns all retained WAL, and never overwrites bytes that are in use', () => {

@@ -18,7 +18,7 @@ import { connect } from 'node:net';
 import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { readWal, SafekeeperClient, watchCommits } from '../api/safekeeper.ts';
 import { encodeHello, encodeJson, FRAME, type PageserverFeedback } from '../api/safekeeper-protocol.ts';
 import { createLog } from '../base/log.ts';

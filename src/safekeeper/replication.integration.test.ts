@@ -125,7 +125,7 @@ class RawClient {
 
   constructor(context: TestContext, port: number) {
     this.socket = connect({ host: '127.0.0.1', port });
-    this.socket.on('data', (chunk) => {
+    this.socket.on('data', (chunk: Buffer) => {
       this.#messages.push(chunk);
       this.#wake?.();
     });

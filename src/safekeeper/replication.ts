@@ -140,7 +140,7 @@ class ReplicationConnection {
     };
     socket.on('close', onGone);
     socket.on('end', onGone);
-    socket.on('data', (chunk) => this.#received(chunk));
+    socket.on('data', (chunk: Buffer) => this.#received(chunk));
     const timer = setTimeout(() => socket.destroy(), LOGIN_TIMEOUT_MS);
     this.#received(opening);
     let timeline: Timeline | undefined;

@@ -139,18 +139,16 @@ function rejected(query: string, rejection: Rejection, hint = rejection.hint): V
  * replacement has the length of the original, so that error positions stay correct.
  */
 function parsable(query: string): string {
-  return (
-    query
-      // Postgres 17 and later record the names of savepoints and prepared statements as `$1`. Turn that into an
-      // identifier.
-      .replaceAll(/\b((?:savepoint|release|deallocate|prepare|rollback(?:\s+\w+)?\s+to)\s+)\$1\b/gi, '$1_1')
-      // Postgres 18 and later also abbreviate lists of constants, and record the values of settings as `$1`. Turn both
-      // back into valid SQL.
-      .replaceAll('/*, ... */', ', NULL    ')
-      .replaceAll(/\b(strata\.\w+\s*(?:=|to)\s*)\$1\b/gi, '$1on')
-      // In Postgres 19 and later, pg_stat_statements also replaces the counts of FETCH and MOVE.
-      .replaceAll(/\b((?:fetch|move)\s+(?:(?:absolute|relative|forward|backward)\s+)?)\$1\b/gi, '$1 1')
-  );
+  return query
+    // Postgres 17 and later record the names of savepoints and prepared statements as `$1`. Turn that into an
+    // identifier.
+    .replaceAll(/\b((?:savepoint|release|deallocate|prepare|rollback(?:\s+\w+)?\s+to)\s+)\$1\b/gi, '$1_1')
+    // Postgres 18 and later also abbreviate lists of constants, and record the values of settings as `$1`. Turn both
+    // back into valid SQL.
+    .replaceAll('/*, ... */', ', NULL    ')
+    .replaceAll(/\b(strata\.\w+\s*(?:=|to)\s*)\$1\b/gi, '$1on')
+    // In Postgres 19 and later, pg_stat_statements also replaces the counts of FETCH and MOVE.
+    .replaceAll(/\b((?:fetch|move)\s+(?:(?:absolute|relative|forward|backward)\s+)?)\$1\b/gi, '$1 1');
 }
 
 /**

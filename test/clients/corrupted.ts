@@ -1,4 +1,4 @@
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 /** Generates corruptions of `bytes`: truncated, partly overwritten, or with bytes inserted. */
 export function corrupted(bytes: Buffer): fc.Arbitrary<Buffer> {

@@ -69,6 +69,6 @@ function checkOptions(): void {
   const missing = Object.entries(programs)
     .filter(([name, reason]) => name.startsWith('no') && typeof reason === 'string')
     .filter(([name]) => name !== 'noOldestSysroot' || process.arch === 'x64')
-    .map(([, reason]) => `\n  ${reason}`);
+    .map(([, reason]) => `\n  ${String(reason)}`);
   if (missing.length > 0) throw new Error(`this run needs the programs of .ci/install, but${missing.join('')}`);
 }

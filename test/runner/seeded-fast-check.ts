@@ -1,8 +1,6 @@
 /** Re-exports fast-check, configured with the seed of the test run (see preload.ts). */
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 fc.configureGlobal({ seed: Number(process.env['STRATA_TEST_SEED']) });
 
 export * from 'fast-check';
-// oxlint-disable-next-line import/no-default-export -- as the library has
-export default fc;

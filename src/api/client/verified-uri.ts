@@ -10,7 +10,7 @@
  * Invariant: the result is never weaker than PGSSLMODE.
  */
 import { createHash, randomUUID } from 'node:crypto';
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
+import { existsSync, mkdirSync, mkdtempSync, renameSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { dirname, join, resolve } from 'node:path';
 import { stateDirectory } from '../../base/disk/state-directory.ts';
@@ -56,12 +56,7 @@ async function ownAuthority(api: TrustingClient): Promise<string | undefined> {
 }
 
 async function defaultRoots(): Promise<string> {
-  const { default: tls } = await import('node:tls');
-  const listed = (tls as Partial<typeof tls>).getCACertificates?.('default');
-  if (listed !== undefined) return listed.join('\n');
-  // Node 20 does not list the certificates of NODE_EXTRA_CA_CERTS.
-  const extra = process.env['NODE_EXTRA_CA_CERTS'];
-  return [...tls.rootCertificates, extra && existsSync(extra) ? readFileSync(extra, 'utf8') : ''].join('\n');
+  return (await import('node:tls')).getCACertificates('default').join('\n');
 }
 
 function certificateFile(environment: NodeJS.ProcessEnv, pem: string): string {

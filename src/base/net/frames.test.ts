@@ -1,5 +1,5 @@
 import assert from 'node:assert/strict';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { test } from 'node:test';
 import { encodeFrame, FRAME_HEADER_BYTES, FrameReader, freeIfUnshared } from './frames.ts';
 

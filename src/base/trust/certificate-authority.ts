@@ -4,6 +4,7 @@
  */
 import { createPrivateKey, webcrypto } from 'node:crypto';
 import { isIP } from 'node:net';
+import 'reflect-metadata'; // @peculiar/x509 needs it.
 import {
   AuthorityKeyIdentifierExtension,
   BasicConstraintsExtension,

@@ -235,7 +235,7 @@ function showInvitation(
   if (options.output === 'json') return;
   context.printError(
     `send this link to ${user.name}, who can open it in a browser; it works once, until ${invitation.expires_at}\n` +
-      'for the CLI, send these two commands instead, which need Node 20.18 or later on Linux, macOS or Windows:\n\n' +
+      'for the CLI, send these two commands instead, which need Node 26 or later on Linux, macOS or Windows:\n\n' +
       `${commands.install_command}\n\n${commands.login_command}\n`,
   );
   if (isLocalUrl(url)) {

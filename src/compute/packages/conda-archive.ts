@@ -7,8 +7,7 @@
  */
 import { chmod, readFile, rm, stat, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { Readable } from 'node:stream';
-import { pipeline } from 'node:stream/promises';
+import { PassThrough, pipeline, Readable } from 'node:stream';
 import { createZstdDecompress } from 'node:zlib';
 import { extract } from 'tar';
 import unbzip2 from 'unbzip2-stream';
@@ -88,10 +87,10 @@ async function untar(
 ): Promise<void> {
   const filter = (path: string): boolean => path === PATHS_FILE || isWanted(path);
   // Options for tar extraction: `preservePaths` allows symlinks that point to other symlinks, as those of shared
-  // libraries do. That is safe because the archive was verified against a pinned hash. `sync` ensures that no write is
-  // still pending when the directory is removed after a failure.
-  const output = extract({ cwd, filter, sync: true, strict: true, preserveOwner: false, preservePaths: true });
-  await pipeline(input, decompress, output);
+  // libraries do. That is safe because the archive was verified against a pinned hash.
+  const options = { cwd, filter, strict: true, preserveOwner: false, preservePaths: true };
+  // An error of the pipeline reaches `extract` through its input.
+  await extract({ ...options, input: pipeline(input, decompress, new PassThrough(), () => {}) });
 }
 
 function replaceInText(content: Buffer, placeholder: string, prefix: string): Buffer {

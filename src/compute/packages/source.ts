@@ -7,7 +7,7 @@ import { existsSync, statSync } from 'node:fs';
 import { readFile, writeFile } from 'node:fs/promises';
 import { basename, dirname, join } from 'node:path';
 import { fileURLToPath } from 'node:url';
-import { list } from 'tar';
+import { listSync } from 'tar';
 import { makeDirectories } from '../../base/disk/directories.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Archive } from './catalog.ts';
@@ -70,18 +70,9 @@ function localSource(
 }
 
 function tarSource(file: string): Source {
-  const contents = new Map<string, Buffer[]>();
+  const contents = new Map<string, Uint8Array>();
   try {
-    list({
-      file,
-      sync: true,
-      strict: true,
-      onReadEntry(entry) {
-        const chunks: Buffer[] = [];
-        contents.set(basename(entry.path), chunks);
-        entry.on('data', (chunk) => chunks.push(Buffer.from(chunk)));
-      },
-    });
+    listSync({ file, strict: true, onEntry: (entry) => void contents.set(basename(entry.path), entry.bytes()) });
   } catch (error) {
     throw new StrataError('bad-request', `could not read ${file} (${reasonOf(error)}): ${OFFLINE_HINT}`, {
       cause: error,
@@ -90,7 +81,7 @@ function tarSource(file: string): Source {
   return localSource(
     file,
     ({ path }) => contents.has(basename(path)),
-    async ({ path }) => Buffer.concat(contents.get(basename(path))!),
+    async ({ path }) => Buffer.from(contents.get(basename(path))!),
   );
 }
 

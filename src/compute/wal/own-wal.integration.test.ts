@@ -7,7 +7,7 @@ import { existsSync, mkdirSync, mkdtempSync, readdirSync, renameSync, rmSync, wr
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { rounds, scaled } from '../../../test/extent.ts';
 import { readWal, type TimelineIdentity } from '../../api/safekeeper.ts';
 import { fixedSafekeepers } from '../../api/safekeeper-set.ts';

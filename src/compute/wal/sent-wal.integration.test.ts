@@ -138,7 +138,7 @@ class Way {
     const pair = [client, server] as const;
     this.#pairs.add(pair);
     const checker = new AppendChecker(wal);
-    client.on('data', (chunk) => {
+    client.on('data', (chunk: Buffer) => {
       try {
         const { walBytes } = checker;
         checker.push(chunk);
@@ -153,7 +153,7 @@ class Way {
       client.pause();
       setTimeout(() => this.#resume(client), this.#delayMs);
     });
-    server.on('data', (chunk) => client.write(chunk));
+    server.on('data', (chunk: Buffer) => client.write(chunk));
     for (const [from, to] of [pair, [server, client]] as const) {
       from.on('error', () => {});
       from.on('close', () => {

@@ -55,7 +55,7 @@ export function BranchTree({ branches, endpoints, merges, selectedId, momentMs, 
 
   // Expand the tree and scroll to the selected branch, which may have been selected elsewhere, searched for or just
   // created.
-  const sought = useRef<string>();
+  const sought = useRef<string | undefined>(undefined);
   useEffect(() => {
     sought.current = selectedId;
     const above = ancestorsOf(branches, selectedId);

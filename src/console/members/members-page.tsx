@@ -109,7 +109,7 @@ function OutcomeNotice({ outcome }: { readonly outcome: Outcome }) {
           <code tabIndex={0}>{url}</code>
           <CopyButton text={url} label="Copy link" />
         </div>
-        <p>For the CLI, send these two commands instead. They need Node 20.18 or later.</p>
+        <p>For the CLI, send these two commands instead. They need Node 26 or later.</p>
         <ShellCommand text={installCommand(new URL(url).origin, outcome.invitation.root_certificate)} />
         <ShellCommand text={loginCommand(url)} />
       </div>

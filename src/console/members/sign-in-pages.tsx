@@ -26,7 +26,7 @@ export function SignInPage({ problem }: { readonly problem: unknown }) {
       </p>
       <Command words={['console']} />
       <p class="quiet">If your CLI has no access yet, ask a maintainer for an invitation link.</p>
-      <p>To install the CLI, run this command. It needs Node 20.18 or later.</p>
+      <p>To install the CLI, run this command. It needs Node 26 or later.</p>
       <InstallCommand />
     </Frame>
   );
@@ -59,9 +59,7 @@ export function InvitationPage({ code }: { readonly code: string }) {
       <ActionButton isPrimary={ssoOrigin === undefined} onAct={accept}>
         Accept invitation
       </ActionButton>
-      <p>
-        To install the CLI and sign it in instead of this browser, run these commands. They need Node 20.18 or later.
-      </p>
+      <p>To install the CLI and sign it in instead of this browser, run these commands. They need Node 26 or later.</p>
       <InstallCommand />
       <ShellCommand text={loginCommand(location.href)} />
     </Frame>

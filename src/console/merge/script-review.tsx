@@ -26,7 +26,7 @@ export function ScriptReview({ request, target }: ScriptReviewProps) {
   const [interrupted, setInterrupted] = useState<'repeat' | 'skip'>();
   const [isAsking, setIsAsking] = useState(false);
   // The server stops a rehearsal when its request is aborted.
-  const running = useRef<AbortController>();
+  const running = useRef<AbortController | undefined>(undefined);
   useEffect(() => () => running.current?.abort(), []);
   const rehearsal = useMutation({
     mutationFn: (signal: AbortSignal) =>

@@ -7,7 +7,7 @@ const SPARE_ROWS = 10;
 
 export interface VisibleRows {
   /** Ref to attach to the scrolling element. */
-  readonly ref: RefObject<HTMLDivElement>;
+  readonly ref: RefObject<HTMLDivElement | null>;
   readonly first: number;
   /** Index after the last rendered row. */
   readonly end: number;

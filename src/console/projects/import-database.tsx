@@ -2,7 +2,7 @@
  * Imports a server's database or a dump into a new project or a branch: the import dialog, and the progress of running
  * imports.
  */
-import type { ComponentChildren, JSX } from 'preact';
+import type { ComponentChildren, HTMLAttributes } from 'preact';
 import { useEffect, useState } from 'preact/hooks';
 import { Link } from 'wouter-preact';
 import { accept, type Acceptance, describeRisks, type Risk } from '../../api/access/risks.ts';
@@ -49,7 +49,7 @@ export interface ImportTarget {
 
 export interface Importing {
   /** Event handlers for the element on which dump files can be dropped. */
-  readonly dropTarget: Pick<JSX.HTMLAttributes<HTMLDivElement>, 'onDragOver' | 'onDrop'>;
+  readonly dropTarget: Pick<HTMLAttributes<HTMLDivElement>, 'onDragOver' | 'onDrop'>;
   /** Opens the import dialog. Undefined if the caller may not import. */
   readonly ask: (() => void) | undefined;
   readonly view: ComponentChildren;

@@ -39,7 +39,7 @@ const look = EditorView.theme({
 
 export function SqlEditor({ opened, schema, onChange, onRun }: SqlEditorProps) {
   const place = useRef<HTMLDivElement>(null);
-  const view = useRef<EditorView>();
+  const view = useRef<EditorView | undefined>(undefined);
   const language = useRef(new Compartment());
   // The editor outlives each render, so it reads the latest callbacks through a ref.
   const given = useRef({ onChange, onRun });

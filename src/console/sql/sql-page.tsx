@@ -66,7 +66,7 @@ function BranchSql({ project, target, branch, momentMs }: BranchSqlProps) {
   const [isSaving, setIsSaving] = useState(false);
   const [openedName, setOpenedName] = useState('');
   const [wantsScatter, setWantsScatter] = useState(false);
-  const past = useRef<PastBranch>();
+  const past = useRef<PastBranch | undefined>(undefined);
   const removePast = () => {
     void past.current?.remove().catch(() => {}); // If deleting the temporary branch fails, it expires anyway.
     past.current = undefined;

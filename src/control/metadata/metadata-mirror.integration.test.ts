@@ -1,7 +1,7 @@
 /** Tests that the in-memory mirror of the metadata and the Postgres server always hold the same rows. */
 import assert from 'node:assert/strict';
 import { after, before, test, type TestContext } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { Client } from 'pg';
 import { rounds, scaled } from '../../../test/extent.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';

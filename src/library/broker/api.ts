@@ -1,4 +1,4 @@
-/** HTTP API client that runs on Node 20 and later. It rejects with the API's own error codes. */
+/** The library's HTTP API client. It rejects with the API's own error codes. */
 import { type IncomingMessage, request as httpRequest } from 'node:http';
 import { request as httpsRequest } from 'node:https';
 import { text } from 'node:stream/consumers';

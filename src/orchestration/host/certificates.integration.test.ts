@@ -15,6 +15,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { type TestContext, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import 'reflect-metadata'; // @peculiar/x509 needs it.
 import { PemConverter, X509CertificateGenerator } from '@peculiar/x509';
 import type { Certificate } from '../../base/trust/certificate.ts';
 import { createLog } from '../../base/log.ts';

@@ -28,7 +28,7 @@ async function pretend(
     sockets.add(socket);
     const reader = new FrameReader();
     socket.on('error', () => {});
-    socket.on('data', (chunk) => {
+    socket.on('data', (chunk: Buffer) => {
       reader.push(chunk);
       for (let frame = reader.next(); frame !== undefined; frame = reader.next()) {
         if (frame.type === FRAME.hello) socket.write(encodeHelloReply(2));

@@ -13,7 +13,7 @@
 import { type FileHandle, mkdir, open, readFile, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setImmediate as turn } from 'node:timers/promises';
-import { Parser, type ReadEntry } from 'tar';
+import { type ParseEvent, Parser } from 'tar';
 import { CONTROL_FILE_PATH, ControlFileError, decodeControlFile } from '../../postgres/control-file.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
@@ -57,35 +57,29 @@ export class OnlineBackup {
   readonly #directory: string;
   readonly #timelineId: string;
   readonly #lsn: Lsn;
-  readonly #parser = new Parser({ strict: true, onReadEntry: (entry) => this.#parsed(entry) });
-  /**
-   * The queued file operations for the bytes that the tar parser has consumed. They are queued because the parser is
-   * synchronous.
-   */
-  readonly #steps: (() => Promise<void>)[] = [];
+  readonly #parser = new Parser({ strict: true });
   /** The layers of each large file, by path. */
   readonly #layers = new Map<string, readonly LayerDescription[]>();
   /** The paths of the relation files that must be full, because a later segment exists. */
   readonly #fullSegments = new Set<string>();
   #file: FileSink | undefined;
+  #hasDirectories = false;
 
   /** `directory` must not exist. All keys get the LSN `lsn`. */
   constructor(directory: string, timelineId: string, lsn: Lsn) {
     this.#directory = directory;
     this.#timelineId = timelineId;
     this.#lsn = lsn;
-    this.#parser.on('error', (error: Error) => {
-      this.#steps.push(() => Promise.reject(new Error(`the base backup is not a valid archive: ${error.message}`)));
-    });
-    this.#steps.push(async () => {
-      for (const name of DIRECTORIES) await mkdir(join(directory, name), { recursive: true, mode: 0o700 });
-    });
   }
 
   /** Consumes the next bytes of the archive. */
   async write(bytes: Buffer): Promise<void> {
-    this.#parser.write(bytes);
-    for (const step of this.#steps.splice(0)) await step();
+    if (!this.#hasDirectories) {
+      for (const name of DIRECTORIES) await mkdir(join(this.#directory, name), { recursive: true, mode: 0o700 });
+      this.#hasDirectories = true;
+    }
+    this.#parser.push(bytes);
+    for (let event = this.#nextEvent(); event !== undefined; event = this.#nextEvent()) await this.#handle(event);
   }
 
   /** Describes the timeline, once the whole archive is written. Throws ImportError for an unsupported Postgres. */
@@ -122,18 +116,26 @@ export class OnlineBackup {
     }
   }
 
-  #parsed(entry: ReadEntry): void {
-    const path = entry.path.replace(/^\.\//, '');
-    if (DATABASE_DIRECTORY.test(path)) this.#steps.push(() => this.#createDatabase(path));
-    if (entry.type !== 'File' || !WANTED_FILE.test(path)) return entry.resume();
-    this.#steps.push(async () => void (this.#file = await this.#open(path, entry.size)));
-    entry.on('end', () => {
-      this.#steps.push(async () => {
-        await this.#file!.finish();
-        this.#file = undefined;
-      });
-    });
-    entry.on('data', (bytes: Buffer) => this.#steps.push(() => this.#file!.write(bytes)));
+  #nextEvent(): ParseEvent | undefined {
+    try {
+      return this.#parser.next();
+    } catch (error) {
+      throw new Error(`the base backup is not a valid archive: ${(error as Error).message}`, { cause: error });
+    }
+  }
+
+  async #handle(event: ParseEvent): Promise<void> {
+    if (event.type === 'entry') {
+      const { type, size } = event.entry;
+      const path = event.entry.path.replace(/^\.\//, '');
+      if (DATABASE_DIRECTORY.test(path)) await this.#createDatabase(path);
+      if (type === 'File' && WANTED_FILE.test(path)) this.#file = await this.#open(path, size);
+    } else if (event.type === 'body') {
+      await this.#file?.write(Buffer.from(event.data.buffer, event.data.byteOffset, event.data.length));
+    } else {
+      await this.#file?.finish();
+      this.#file = undefined;
+    }
   }
 
   /**

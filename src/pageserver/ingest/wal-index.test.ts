@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 import { MemoryTimeline } from '../../../test/ingest/memory-timeline.ts';
 import { skipPageHeader } from '../../postgres/lsn.ts';

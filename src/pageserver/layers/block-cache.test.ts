@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { BlockCache } from './block-cache.ts';
 
 test('a buffer returned by the block cache is not reused before recycle() is called', () => {

@@ -10,7 +10,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { crc32 } from 'node:zlib';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { rounds, scaled } from '../../../test/extent.ts';
 import { crc32c } from '../../base/crc32c.ts';
 import { ALL_KEYS, compareKeys, relationBlockKey } from '../key.ts';

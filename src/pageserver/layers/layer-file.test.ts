@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { Worker } from 'node:worker_threads';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { crc32c } from '../../base/crc32c.ts';
 import { ALL_KEYS, compareKeys, formatKey, makeKey, relationBlockKey } from '../key.ts';
 import type { Key } from '../key.ts';

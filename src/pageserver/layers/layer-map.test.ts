@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { relationBlockKey } from '../key.ts';
 import type { Key } from '../key.ts';
 import { encodeDerived, encodeImage, needsNoPrior } from '../value.ts';

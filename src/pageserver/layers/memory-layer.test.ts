@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { ALL_KEYS, KEY_KIND, compareKeys, formatKey, makeKey, prefixRange } from '../key.ts';
 import type { Key } from '../key.ts';
 import { encodeDerived, encodeImage, needsNoPrior } from '../value.ts';
@@ -34,7 +34,7 @@ test('an in-memory layer finds every stored value by key and LSN, unless it was 
     { maxLength: 300 },
   );
   fc.assert(
-    fc.property(operations, fc.infiniteStream(keys), (all, others) => {
+    fc.property(operations, fc.iterator(keys), (all, others) => {
       const layer = new MemoryLayer(100, 0);
       let model: Put[] = [];
       let lsn = 100;

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 
 import { pageInit, pageLsn, setPageLsn } from '../../postgres/page.ts';
 import { RM_HEAP, RM_HEAP2, RM_MAX_BUILTIN, RM_SEQ, RM_XLOG } from '../../postgres/rmgr.ts';

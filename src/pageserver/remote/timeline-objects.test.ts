@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { StrataError } from '../../base/errors.ts';
 import { FileSystemStore } from '../../object-store/file-system-store.ts';
 import { ALL_KEYS } from '../key.ts';

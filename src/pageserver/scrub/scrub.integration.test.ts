@@ -13,7 +13,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, mock, test } from 'node:test';
 import { crc32 } from 'node:zlib';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { encodePoke, replayPoke } from '../../../test/pageserver/history-model.ts';
 import { createLog } from '../../base/log.ts';
 import { noMinio } from '../../../test/clients/programs.ts';

@@ -3,7 +3,7 @@ import { mkdirSync, mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { rounds, scaled } from '../../../test/extent.ts';
 import { encodePoke, ModelTimeline, replayPoke } from '../../../test/pageserver/history-model.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';

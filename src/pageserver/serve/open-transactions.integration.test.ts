@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { test, type TestContext } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { makeRecord, type RecordToMake, u32 } from '../../../test/ingest/make-record.ts';
 import { importCluster } from '../../../test/pageserver/repair-writer.ts';
 import { createLog } from '../../base/log.ts';

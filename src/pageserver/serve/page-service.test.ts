@@ -5,7 +5,7 @@ import { connect } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { rounds, scaled } from '../../../test/extent.ts';
 import { replayPoke } from '../../../test/pageserver/history-model.ts';
 import { decodeHelloReply, encodePageHello, encodePageRequest, PageClient } from '../../api/pages.ts';

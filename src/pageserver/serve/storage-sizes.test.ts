@@ -3,7 +3,7 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { replayPoke } from '../../../test/pageserver/history-model.ts';
 import { createLog } from '../../base/log.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';

@@ -4,7 +4,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { rounds, scaled } from '../../../test/extent.ts';
 import { createLog } from '../../base/log.ts';
 import { encodePoke, ModelTimeline, replayPoke } from '../../../test/pageserver/history-model.ts';

@@ -3,7 +3,7 @@ import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'nod
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { encodePoke, ModelTimeline, replayPoke } from '../../../test/pageserver/history-model.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import { createLog } from '../../base/log.ts';

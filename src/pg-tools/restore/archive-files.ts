@@ -5,7 +5,7 @@
 import { closeSync, createReadStream, existsSync, fstatSync, openSync, readSync } from 'node:fs';
 import { join } from 'node:path';
 import { pipeline, Readable, type Transform } from 'node:stream';
-import zlib, { createGunzip, createInflate, type Zlib } from 'node:zlib';
+import { createGunzip, createInflate, createZstdDecompress, type Zlib, ZstdDecompress } from 'node:zlib';
 import { CliError } from '../../base/cli-error.ts';
 import type { ArchiveContents, ArchiveEntry } from './archive-contents.ts';
 import type { ArchiveData, LargeObject } from './archive-script.ts';
@@ -113,21 +113,12 @@ export function tarFiles(path: string): OpenFile {
   };
 }
 
-/** The client package can run on a Node that has no zstd. */
-export function createZstdDecompress(): Transform & Zlib {
-  if (zlib.createZstdDecompress !== undefined) return zlib.createZstdDecompress();
-  throw new CliError(
-    `the dump is compressed with zstd, which Node ${process.versions.node} cannot read: use Node 22.15 or later, ` +
-      'or decompress the dump first with unzstd or "pg_restore -f dump.sql DUMP"',
-  );
-}
-
 /** Decompresses a stream. Throws a user-facing error if it is truncated or corrupt. */
 export async function* decompressed(
   compressed: AsyncIterable<Buffer>,
   decompressor: Transform & Zlib,
 ): AsyncGenerator<Buffer> {
-  const isZstd = zlib.ZstdDecompress !== undefined && decompressor instanceof zlib.ZstdDecompress;
+  const isZstd = decompressor instanceof ZstdDecompress;
   let readBytes = 0;
   let isEmpty = false;
   const counted = async function* (): AsyncGenerator<Buffer> {

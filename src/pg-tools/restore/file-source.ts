@@ -6,20 +6,12 @@ import { createReadStream, createWriteStream, existsSync, mkdtempSync, readdirSy
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { pipeline } from 'node:stream/promises';
-import { createGunzip } from 'node:zlib';
+import { createGunzip, createZstdDecompress } from 'node:zlib';
 import { CliError } from '../../base/cli-error.ts';
 import type { DatabaseForm } from '../database-properties.ts';
 import type { ImportSource } from '../import-source.ts';
 import { ARCHIVE_MAGIC, type ArchiveContents, isCustomArchive, readContents } from './archive-contents.ts';
-import {
-  createZstdDecompress,
-  customData,
-  decompressed,
-  directoryFiles,
-  filesData,
-  type OpenFile,
-  tarFiles,
-} from './archive-files.ts';
+import { customData, decompressed, directoryFiles, filesData, type OpenFile, tarFiles } from './archive-files.ts';
 import { archiveScript } from './archive-script.ts';
 import { ByteReader } from './byte-reader.ts';
 import { createdDatabase, ScriptDatabases } from './script-databases.ts';

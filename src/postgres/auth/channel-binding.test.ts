@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict';
 import { createHash, webcrypto, X509Certificate } from 'node:crypto';
 import { test } from 'node:test';
+import 'reflect-metadata'; // @peculiar/x509 needs it.
 import { X509CertificateGenerator } from '@peculiar/x509';
 import { certificateHash } from './channel-binding.ts';
 

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { maxAlign, parseLsn } from '../lsn.ts';
 import { isValidRmgr, RM_BRIN, RM_BTREE, RM_HASH, RM_XACT, rmgrName } from '../rmgr.ts';
 import { WalError } from './error.ts';

@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { JsonBuffer } from './json-buffer.ts';
 import { toJson, writeJson } from './json-values.ts';
 import { SqlError } from './sql-error.ts';

@@ -77,13 +77,8 @@ describe('the installed client', slow(), () => {
     assert.equal(await query(digest, 'main --project copy'), await platform.psql(digest));
 
     laptop.write('small.sql.zst', zstdCompressSync('CREATE TABLE small AS SELECT 7;'));
-    const command = 'strata import small.sql.zst --name small';
-    if ((await laptop.run('node -p "typeof zlib.createZstdDecompress"')) === 'undefined') {
-      assert.match(await laptop.fails(1, command), /zstd, which Node [\d.]+ cannot read: use Node 22\.15/);
-    } else {
-      await laptop.run(command);
-      assert.equal(await query('TABLE small', 'main --project small'), '7');
-    }
+    await laptop.run('strata import small.sql.zst --name small');
+    assert.equal(await query('TABLE small', 'main --project small'), '7');
   });
 
   test('exec runs a script of the system with its arguments, and returns its status', async () => {

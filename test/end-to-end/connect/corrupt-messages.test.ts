@@ -9,7 +9,7 @@ import { connect, createServer, type Socket } from 'node:net';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { Client } from 'pg';
 import { cstring, encodeMessage, encodeSslRequest, encodeStartupPacket } from '../../../src/postgres/wire.ts';
 import { corrupted } from '../../clients/corrupted.ts';

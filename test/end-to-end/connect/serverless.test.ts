@@ -13,7 +13,7 @@ import { PrismaNeon, PrismaNeonHttp } from '@prisma/adapter-neon';
 import { drizzle as drizzleHttp } from 'drizzle-orm/neon-http';
 import { drizzle as drizzleWebSocket } from 'drizzle-orm/neon-serverless';
 import { integer, jsonb, pgTable, text } from 'drizzle-orm/pg-core';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import pg from 'pg';
 import { createWebSocketStream, WebSocket } from 'ws';
 import { ExplicitClient } from '../../../src/postgres/explicit-client.ts';

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import type { Client } from 'pg';
 import type { CommitPage } from '../../../src/api/v2/history/commits.ts';
 import type { TestPlatform } from '../../harness/platform.ts';

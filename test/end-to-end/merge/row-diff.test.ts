@@ -7,7 +7,7 @@ import { execFile } from 'node:child_process';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import { promisify } from 'node:util';
-import fc from 'fast-check';
+import * as fc from 'fast-check';
 import { noPsql } from '../../clients/programs.ts';
 import { rounds, scaled } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
