@@ -24,7 +24,8 @@
  *     17  refusal         s → c      u64 term, message (UTF-8)
  *     18  term-notice     s → c      u64 term
  *     19  renew           c → s      u64 term, u32 generation, configuration
- *     50  lease           both       u64 term, u64 time of the request; the safekeeper grants it by sending it back
+ *     50  lease           both       u64 term, u64 time of the request; the safekeeper grants it by sending these back.
+ *                                    Since 0.20.0, a request adds its host's time, u64 ms since 1970.
  *     51  release         c → s      u64 term; that term's primary has given up its lease. 50 and 51 need version 5.
  *      9  create          c → s      JSON CreateRequest; only after a greeting-reply that reports an absent log.
  *                                    The response is another greeting-reply.
@@ -504,16 +505,22 @@ export function decodeWal(payload: Buffer): WalChunk {
   return { lsn: readLsn(payload, 0), commitLsn: readLsn(payload, 8), bytes: payload.subarray(WAL_FIXED_BYTES) };
 }
 
-export function encodeLease({ term, askedAtMs }: LeaseRequest): Buffer {
-  const payload = Buffer.alloc(16);
+export function encodeLease({ term, askedAtMs }: LeaseRequest, clockMs?: number): Buffer {
+  const payload = Buffer.alloc(clockMs === undefined ? 16 : 24);
   writeLsn(payload, term, 0);
   writeLsn(payload, askedAtMs, 8);
+  if (clockMs !== undefined) writeLsn(payload, clockMs, 16);
   return encodeFrame(FRAME.lease, payload);
 }
 
 export function decodeLease(payload: Buffer): LeaseRequest {
   need(payload, 16, 'lease');
   return { term: readNumber(payload, 0), askedAtMs: readNumber(payload, 8) };
+}
+
+/** Returns the time on the host that asks for a lease, if the request has it. */
+export function decodeLeaseClock(payload: Buffer): number | undefined {
+  return payload.length < 24 ? undefined : readNumber(payload, 16);
 }
 
 export function encodeRelease(term: number): Buffer {

@@ -231,7 +231,7 @@ export class ProposerPeer {
     const connection = this.#connection;
     if (connection === undefined || state.peer(index).state !== 'streaming') return;
     this.#owesLease = true;
-    connection.write(encodeLease(request));
+    connection.write(encodeLease(request, Date.now()));
   }
 
   releaseLease(term: number): void {

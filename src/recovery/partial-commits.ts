@@ -42,8 +42,7 @@ export async function excludePartialCommits(
     if (row.deleted_at !== null || home?.completeAtMs === undefined || others.length === 0) continue;
     const tails: WalTail[] = [];
     for (const shard of [home, ...others]) tails.push(await readTail(wal, shard));
-    // The branch is restored to the earliest estimate of a shard. That is on a safekeeper's clock, which may be ahead
-    // of the clocks that date the commits.
+    // The branch is restored to the earliest estimate of a shard. That can be long after the last commit.
     const estimateMs = Math.min(...[home, ...others].map((shard) => shard.completeAtMs ?? Infinity));
     const lastMs = Math.min(estimateMs, Math.max(...tails.map(({ lastCommitMs }) => lastCommitMs)));
     const sinceMs = Math.max(lastMs - WINDOW_MS, currentLayout(metadata, row)!.sinceUs / 1000);

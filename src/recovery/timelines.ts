@@ -3,11 +3,13 @@ import { pauseForTest } from '../base/process/test-pause.ts';
 import type { Metadata } from '../control/metadata/metadata.ts';
 import { db } from '../control/metadata/query.ts';
 import { Settings } from '../control/metadata/settings.ts';
+import { branchesWithLayouts, lastLayout, retainedShards } from '../control/metadata/shard-layouts.ts';
 import type { ObjectStore } from '../object-store/object-store.ts';
 import { writeFirstGeneration } from '../object-store/ownership.ts';
 import type { RemoteIndex } from '../pageserver/remote/remote-index.ts';
 import { formatLsn } from '../postgres/lsn.ts';
 import { OffloadedWal } from '../safekeeper/offloaded-wal.ts';
+import type { BranchTimelines } from './complete-times.ts';
 import { rejectDamage } from './damage.ts';
 import { pinIndexes, putTombstones, readIndexes, removeIndexes } from './indexes.ts';
 import { excludePartialCommits } from './partial-commits.ts';
@@ -53,7 +55,8 @@ export async function recoverTimelines(
     damage.push(...describeWal(abandoned?.corrupt ?? [], found, nameOf));
     if (!acceptsDamage) rejectDamage(damage, 'after-claim');
   };
-  const timed = stored.map((timeline) => ({ ...timeline, metadataAtMs }));
+  const shards = shardsByTimeline(metadata);
+  const timed = stored.map((timeline) => ({ ...timeline, metadataAtMs, shards: shards.get(timeline.timelineId) }));
   const ends = await recoverWal(store, timed, check, abandoned);
   await pauseForTest('recovery-wal');
   const timelines = new Map<string, RecoveredTimeline>();
@@ -140,6 +143,15 @@ function takeGeneration(settings: Settings, ownerEpoch: number, generationMax: n
   const generation = settings.nextGeneration(Math.max(reachable, generationMax));
   settings.set('recovered-generation', String(generation));
   return generation;
+}
+
+function shardsByTimeline(metadata: Metadata): Map<string, BranchTimelines> {
+  const entries = branchesWithLayouts(metadata).flatMap((home) => {
+    const timelineIds = [home, ...retainedShards(metadata, home)].map((row) => row.timeline_id);
+    const shards = { timelineIds, layoutAtMs: Math.ceil(lastLayout(metadata, home.timeline_id)!.sinceUs / 1000) };
+    return timelineIds.map((id) => [id, shards] as const);
+  });
+  return new Map(entries);
 }
 
 /** Returns the members of the project's safekeeper group, in a cluster. */

@@ -10,12 +10,14 @@ import { Cluster, log } from '../../test/local-safekeepers.ts';
 import type { PageserverTimelineStatus } from '../api/pageserver.ts';
 import type { TimelineIdentity } from '../api/safekeeper.ts';
 import { fixedSafekeepers } from '../api/safekeeper-set.ts';
+import type { LeaseRequest } from '../consensus/lease.ts';
 import { FaultyStore, StoreCrash } from '../object-store/faulty-store.ts';
 import { openObjectStore } from '../object-store/open-object-store.ts';
 import { restoreWal, scrubWal } from '../orchestration/admin/scrub-wal.ts';
 import { LogRebuild } from '../orchestration/quorum/log-rebuild.ts';
 import { storeWal } from '../orchestration/quorum/store-wal.ts';
 import { type Lsn, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
+import { ProposerPeer } from '../proposer/proposer-peer.ts';
 import { StoredBatches } from '../safekeeper/batches/stored-batches.ts';
 import { OffloadedWal } from '../safekeeper/offloaded-wal.ts';
 import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID, type SyntheticWal } from '../safekeeper/synthetic-wal.test-data.ts';
@@ -176,6 +178,44 @@ test('in a cluster, a restarted safekeeper marks the end of the commits once it 
   await eventually(async () => (await bucket.batches()).some(({ completeAtMs }) => completeAtMs > committedAtMs));
   assert((await bucket.recover(1, idle)).completeAtMs! > committedAtMs);
 });
+
+for (const [side, skewMs] of [
+  ['behind', 3_600_000],
+  ['ahead of', -3_600_000],
+] as const) {
+  test(`the recovered time is on the compute's clock if the safekeepers are ${side} it`, async (context) => {
+    const [bucket, busy, idle] = [new Bucket(), newTimeline(), newTimeline()];
+    const storeAccess = { ownerEpoch: 0, uploadIntervalMs: 500 };
+    const cluster = await Cluster.start(context, 1, { objectStore: bucket.path, storeAccess, isInCluster: true });
+    const computeMs = () => Date.now() + skewMs;
+    const ask: ProposerPeer['askForLease'] = Reflect.get(ProposerPeer.prototype, 'askForLease');
+    context.mock.method(ProposerPeer.prototype, 'askForLease', function (this: ProposerPeer, request: LeaseRequest) {
+      const nowMs = computeMs();
+      const clock = context.mock.method(Date, 'now', () => nowMs);
+      ask.call(this, request);
+      clock.mock.restore();
+    });
+    let isHeld = false;
+    const lease = { revokedTerm: undefined, hold: () => (isHeld = true), revoke: () => {} };
+    const proposer = await cluster.elect({ timeline: busy, lease, signal: context.signal });
+    proposer.append(START_LSN, bytesOf(0, 5));
+    await eventually(() => isHeld && proposer.commitLsn === endOf(5));
+    const committedAtMs = computeMs();
+    await proposer.close();
+    // The restarted safekeeper has never heard from the compute. Only its batches remain.
+    await cluster.stopOne(0);
+    const earlier = await bucket.batches();
+    await cluster.startOne(0);
+    await cluster.noteCaughtUp(0);
+    await eventually(async () => (await bucket.batches()).some(({ name }) => name > earlier.at(-1)!.name));
+    await cluster.stopOne(0);
+    for (const { name } of earlier) rmSync(join(bucket.path, name), { force: true });
+    const shards = { timelineIds: [busy.timelineId, idle.timelineId] };
+    const timelines = [busy, idle].map((timeline) => ({ ...timeline, layersLsn: START_LSN, shards }));
+    for (const { completeAtMs } of (await recoverWal(await bucket.open(1), timelines)).values())
+      assert(completeAtMs! > committedAtMs - 600_000 && completeAtMs! <= computeMs());
+  });
+}
 
 test('the time of an idle timeline advances while another is too far behind for batches', async (context) => {
   const [bucket, busy, idle] = [new Bucket(), newTimeline(), newTimeline()];

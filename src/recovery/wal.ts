@@ -11,7 +11,7 @@ import { listAll, type ObjectStore } from '../object-store/object-store.ts';
 import { findOffloadedEnd } from '../orchestration/quorum/log-rebuild.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import { foldBatches } from '../safekeeper/batches/batch-fold.ts';
-import { type Batch, BATCH_PREFIX, isOfGroup, parseBatchName } from '../safekeeper/batches/batch-format.ts';
+import { BATCH_PREFIX, isOfGroup, parseBatchName } from '../safekeeper/batches/batch-format.ts';
 import { StoredBatches } from '../safekeeper/batches/stored-batches.ts';
 import {
   INHERITANCE_PREFIX,
@@ -21,6 +21,7 @@ import {
 } from '../safekeeper/inherited/inheritance.ts';
 import { OFFLOADED_PREFIX, parseOffloadedName } from '../safekeeper/offloaded-segment.ts';
 import { OffloadedWal } from '../safekeeper/offloaded-wal.ts';
+import { type BranchTimelines, completeTimes } from './complete-times.ts';
 import {
   type CheckedTimeline,
   checkWal,
@@ -34,6 +35,8 @@ import {
 export interface StoredTimeline extends CheckedTimeline {
   /** The node IDs of the timeline's safekeepers. Required if there were several groups. */
   readonly safekeepers?: readonly number[] | undefined;
+  /** Present if the timeline is a shard. All shards of a branch are complete up to one moment. */
+  readonly shards?: BranchTimelines | undefined;
   /** The time of the last upload of the metadata, which has waited for the WAL. */
   readonly metadataAtMs?: number;
   readonly ancestor?: { readonly timelineId: string; readonly lsn: Lsn } | undefined;
@@ -44,7 +47,7 @@ export interface RecoveredWal {
   readonly endLsn: Lsn;
   /** The time of the last commit, if it was found in the last segment. */
   readonly lastCommitMs: number | undefined;
-  /** An estimate of the time before which all commits were recovered. It also advances while a timeline is idle. */
+  /** An estimate of the commit timestamp before which all commits were recovered. It also advances without commits. */
   readonly completeAtMs: number | undefined;
   /** True if the timeline, or one of its ancestors, branches off beyond the end of its parent. It cannot be read. */
   readonly isDetached: boolean;
@@ -98,9 +101,11 @@ export async function recoverWal(
   const inheritance: Record<string, InheritedWal> = {};
   const recovered = new Map<string, RecoveredWal>();
   for (const timeline of timelines) {
-    const { timelineId } = timeline;
+    const { timelineId, safekeepers, shards = { timelineIds: [timelineId] } } = timeline;
     const { endLsns, ...end } = ends.get(timelineId)!;
-    const marks = [earlier[timelineId]?.completeAtMs, ...completeTimes(vouching, timeline)];
+    const ofGroup = vouching.filter((batch) => safekeepers === undefined || isOfGroup(batch, safekeepers));
+    const batchTimes = completeTimes(ofGroup, shards, (id) => ends.get(id)?.lastCommitMs);
+    const marks = [earlier[timelineId]?.completeAtMs, ...batchTimes];
     // Safekeepers write no batch until the first commit after continuous upload is turned on.
     if (unreadable.length === 0 && !marks.some((ms) => ms !== undefined)) marks.push(timeline.metadataAtMs);
     const times = [end.lastCommitMs, ...(end.lostLsn === undefined ? marks : [])].filter((ms) => ms !== undefined);
@@ -169,10 +174,4 @@ async function findEnd(
   for (const { epoch = 0, endLsn } of objects)
     endLsns[epoch] = Math.max(endLsns[epoch] ?? 0, Math.min(endLsn, end.endLsn));
   return { endLsn: end.endLsn, lastCommitMs: end.lastCommitMs, endLsns, ...lost };
-}
-
-function completeTimes(batches: readonly Batch[], { timelineId, safekeepers }: StoredTimeline): number[] {
-  return batches
-    .filter((batch) => safekeepers === undefined || isOfGroup(batch, safekeepers))
-    .map(({ behind, completeAtMs }) => behind[timelineId] ?? completeAtMs);
 }

@@ -19,6 +19,7 @@ import {
   decodeHurry,
   decodeJson,
   decodeLease,
+  decodeLeaseClock,
   decodeProposerMessage,
   decodeRelease,
   encodeAcceptorMessage,
@@ -293,8 +294,10 @@ class Connection implements ProposerLink {
 
   #fromProposer(timeline: Timeline, { type, payload }: Frame): void {
     if (type === FRAME.lease) {
-      const request = decodeLease(payload);
-      if (timeline.grantLease(request.term)) this.#respond(encodeLease(request));
+      const [request, clockMs] = [decodeLease(payload), decodeLeaseClock(payload)];
+      if (!timeline.grantLease(request.term)) return;
+      this.#respond(encodeLease(request));
+      if (clockMs !== undefined) this.#context.timelines.noteClock(timeline, clockMs);
     } else if (type === FRAME.release) {
       timeline.releaseLease(decodeRelease(payload));
     } else {

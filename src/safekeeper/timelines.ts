@@ -65,6 +65,8 @@ export interface Offloading {
 export interface ContinuousUpload {
   /** Call when a timeline is added or advances. */
   notice(timeline: Timeline): void;
+  /** Call with the time on the host of the timeline's primary. */
+  noteClock(timeline: Timeline, clockMs: number): void;
   /** Call when a timeline has been shut down, to be replaced or because it is deleted. */
   forget(timelineId: string, isDeleted: boolean): void;
   status(timeline: Timeline): WalUpload;
@@ -318,6 +320,10 @@ export class Timelines {
     if (upload === undefined) return {};
     const isFailing = upload.isFailing || (upload.delayMs > 0 && this.#offloading!.offloader.isFailing(timeline));
     return { upload: { ...upload, isFailing } };
+  }
+
+  noteClock(timeline: Timeline, clockMs: number): void {
+    this.#offloading?.batches?.noteClock(timeline, clockMs);
   }
 
   /** Uploads any WAL on this disk that the object store has lost. */

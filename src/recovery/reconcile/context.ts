@@ -13,7 +13,7 @@ export interface RecoveredTimeline extends Pick<
   /** Set if the WAL up to this LSN was abandoned, because an object is corrupt or missing. */
   readonly lostLsn?: Lsn | undefined;
   readonly lastCommitMs?: number | undefined;
-  /** The timeline has every commit that the safekeepers had at this time. */
+  /** The timeline has every commit up to this timestamp. */
   readonly completeAtMs: number | undefined;
 }
 

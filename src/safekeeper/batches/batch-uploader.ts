@@ -23,6 +23,7 @@ import type { OffloadedHead } from '../offloaded-segment.ts';
 import type { Timeline } from '../timeline.ts';
 import type { ContinuousUpload } from '../timelines.ts';
 import { type Batch, type Completeness, isAbandoned, isOfGroup, type Piece } from './batch-format.ts';
+import { ComputeClocks } from './compute-clocks.ts';
 import { StoredBatches } from './stored-batches.ts';
 import { UnstoredWal } from './unstored-wal.ts';
 
@@ -63,6 +64,7 @@ export class BatchUploader implements ContinuousUpload {
   /** Includes every timeline with WAL that the store lacks. */
   readonly #waiting = new Set<UnstoredWal>();
   readonly #deleted = new Set<string>();
+  readonly #clocks = new ComputeClocks();
   readonly #closing = new AbortController();
   readonly #cancelling = new AbortController();
   readonly #call: CallOptions = { signal: this.#cancelling.signal, timeoutMs: REQUEST_TIMEOUT_MS };
@@ -114,6 +116,10 @@ export class BatchUploader implements ContinuousUpload {
     if (!wal.advance(nowMs)) return;
     this.#waiting.add(wal);
     if (this.#isStarted) this.#scheduleMark(nowMs);
+  }
+
+  noteClock({ identity }: Timeline, clockMs: number): void {
+    this.#clocks.note(identity.timelineId, clockMs);
   }
 
   forget(timelineId: string, isDeleted: boolean): void {
@@ -297,26 +303,34 @@ export class BatchUploader implements ContinuousUpload {
       const { timelineId } = timeline.identity;
       if (sinceMs < atMs && !included.has(timelineId)) behind[timelineId] = clockTimeMs(sinceMs - TRANSIT_MS);
     }
-    const members = [...new Set([...this.#configuration.members, this.#options.nodeId])];
-    return { members, completeAtMs: clockTimeMs(atMs - this.#transitMs), behind };
+    const { nodeId, isInCluster } = this.#options;
+    const members = [...new Set([...this.#configuration.members, nodeId])];
+    const clocks = isInCluster ? { clocks: { nodeId, offsetsMs: this.#clocks.offsetsMs() } } : {};
+    return { members, completeAtMs: clockTimeMs(atMs - this.#transitMs), behind, ...clocks };
   }
 
   async #refresh(): Promise<void> {
     await this.#batches.refresh(this.#call);
+    if (!this.#hasListed) this.#clocks.resume(this.#batches.known.filter((batch) => this.#hasWritten(batch)));
     this.#hasListed = true;
     for (const batch of this.#batches.known) this.#learn(batch);
   }
 
   #learn(batch: Batch): void {
-    const { pieces, completeAtMs, behind } = batch;
+    const { pieces, behind } = batch;
     for (const { head } of pieces) {
       const wal = this.#timelines.get(head.timelineId);
       if (wal !== undefined && !isAbandoned(head, wal.timeline.history)) wal.batched(head.endLsn);
     }
     const unmarked = this.#unmarked;
     if (unmarked === undefined || !this.#isOwn(batch)) return;
+    const completeAtMs = this.#hasWritten(batch) ? batch.completeAtMs : this.#clocks.timeOf(batch);
     unmarked.sinceMs += Math.max(0, completeAtMs + TRANSIT_MS - clockTimeMs(unmarked.sinceMs));
     if (Object.keys(behind).length === 0 && completeAtMs >= clockTimeMs(unmarked.lastMs)) this.#unmarked = undefined;
+  }
+
+  #hasWritten({ clocks }: Batch): boolean {
+    return clocks?.nodeId === this.#options.nodeId;
   }
 
   /** Returns false for a batch of another group of safekeepers. */
@@ -359,13 +373,14 @@ export class BatchUploader implements ContinuousUpload {
     this.#mergeRequestCount -= servedCount;
   }
 
-  /** Returns the names of the unneeded batches. The one with the latest time stays, for the sake of that time. */
+  /** Returns the names of the unneeded batches. The latest one by each clock stays, for the sake of its time. */
   #removable(candidates: readonly Batch[], merged?: ReadonlyMap<string, Lsn>): string[] {
-    const [newest] = candidates.toSorted((a, b) => b.completeAtMs - a.completeAtMs || (a.name < b.name ? 1 : -1));
+    const sorted = candidates.toSorted((a, b) => a.completeAtMs - b.completeAtMs || (a.name < b.name ? -1 : 1));
+    const newest = new Map(sorted.map((batch) => [batch.clocks?.nodeId, batch]));
     const lsnOf = ({ kept, identity }: Timeline): Lsn =>
       Math.max(kept.offloadedLsn, merged?.get(identity.timelineId) ?? 0);
     const removable = candidates.filter(
-      (batch) => (merged !== undefined || batch !== newest) && this.#isCovered(batch, lsnOf),
+      (batch) => (merged !== undefined || batch !== newest.get(batch.clocks?.nodeId)) && this.#isCovered(batch, lsnOf),
     );
     return [...this.#batches.obsolete, ...removable.map(({ name }) => name)];
   }
