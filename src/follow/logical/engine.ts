@@ -322,7 +322,7 @@ export class LogicalEngine implements Following {
    */
   async #step(until?: number): Promise<void> {
     this.parts.sessions.signal.throwIfAborted();
-    const [due, { changeCount }] = [this.#due, this.parts.applier];
+    const [due, { changeCount }, { summary }] = [this.#due, this.parts.applier, this.parts.state];
     using synchronization = due && new Synchronization(this.parts, due, this.#views);
     try {
       if (synchronization !== undefined) await this.#synchronize(synchronization);
@@ -332,7 +332,13 @@ export class LogicalEngine implements Following {
       synchronization?.[Symbol.dispose]();
       await this.#recover(error, synchronization);
     }
-    if (this.parts.applier.changeCount !== changeCount) this.writtenAtMs = performance.now();
+    const { largeObjects, activity } = this.parts.state.summary;
+    const isWritten =
+      this.parts.applier.changeCount !== changeCount ||
+      largeObjects !== summary.largeObjects ||
+      // A cutover polls the statistics itself, and so notices such a write before it is copied.
+      (this.#cutover === undefined && activity[LARGE_OBJECTS] !== summary.activity[LARGE_OBJECTS]);
+    if (isWritten) this.writtenAtMs = performance.now();
   }
 
   async #applyBatch(until: number | undefined): Promise<void> {

@@ -14,18 +14,17 @@ export interface HeapChange {
 const [OPERATION, INIT_PAGE] = [0x70, 0x80];
 const [INSERT, DELETE, UPDATE, HOT_UPDATE, MULTI_INSERT] = [0x00, 0x10, 0x20, 0x40, 0x50];
 const DELETE_IS_SUPER = 0x08;
+/** pg_largeobject and pg_largeobject_metadata. Once they are rewritten, their files have numbers like a user's. */
+const LARGE_OBJECT_FILES: readonly number[] = [2613, 2995];
 
-export function changesRows({ rmid, info, blocks }: WalRecord): boolean {
-  const operation = info & OPERATION;
-  const isChange =
-    rmid === RM_HEAP
-      ? operation <= UPDATE || operation === HOT_UPDATE
-      : rmid === RM_HEAP2 && operation === MULTI_INSERT;
-  return isChange && blocks[0]!.rel >= FIRST_NORMAL_OID;
+/** Returns true if the record changes a row of a user's table, or a large object. */
+export function changesData(record: WalRecord): boolean {
+  const file = changedFile(record);
+  return file >= FIRST_NORMAL_OID || LARGE_OBJECT_FILES.includes(file);
 }
 
 export function heapChanges(record: WalRecord): HeapChange[] {
-  if (!changesRows(record)) return [];
+  if (changedFile(record) < FIRST_NORMAL_OID) return [];
   const { info, bytes, mainOffset } = record;
   const [block, u16] = [record.blocks[0]!, (at: number): number => bytes.readUInt16LE(mainOffset + at)];
   const at = (item: number, page = block): string => `(${page.blk},${item})`;
@@ -46,4 +45,14 @@ export function heapChanges(record: WalRecord): HeapChange[] {
       return [{ kind: 'update', location: at(u16(12)), oldLocation }];
     }
   }
+}
+
+/** Returns the number of the file in which the record changes a row, or else 0. */
+function changedFile({ rmid, info, blocks }: WalRecord): number {
+  const operation = info & OPERATION;
+  const isChange =
+    rmid === RM_HEAP
+      ? operation <= UPDATE || operation === HOT_UPDATE
+      : rmid === RM_HEAP2 && operation === MULTI_INSERT;
+  return isChange ? blocks[0]!.rel : 0;
 }

@@ -24,7 +24,7 @@ import { delayMs } from '../../proposer/backpressure.ts';
 import type { Proposer } from '../../proposer/proposer.ts';
 import type { RecoverablePosition } from '../source/recoverable-position.ts';
 import { type Halt, haltAt } from './halt.ts';
-import { changesRows } from './heap-changes.ts';
+import { changesData } from './heap-changes.ts';
 import { type ReplicationSession, SILENCE_MS } from './replication-session.ts';
 import { diverged } from './resumption.ts';
 import { identify, sendStatus, type SourceState, streamWal, timelineAt } from './source-wal.ts';
@@ -119,7 +119,7 @@ export class WalRelay {
       if (halt !== undefined) return;
       accepted = record;
       if (isCommit(record)) this.#sample(record, sentAtUs);
-      else if (changesRows(record)) this.#options.onRowChange();
+      else if (changesData(record)) this.#options.onRowChange();
     };
     const records = new WholeRecords(fromLsn, pgVersion, { prevLsn: this.#lastRecordLsn, onRecord });
     let receivedLsn = fromLsn;

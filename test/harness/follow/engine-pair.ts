@@ -154,8 +154,9 @@ export class FollowedDatabase implements AsyncDisposable {
     timeoutMs = WAIT_MS,
     onStep = async (_text: string): Promise<void> => {},
     comparesChecksums = true,
+    mayFinish = async (_silentMs: number): Promise<boolean> => true,
   ): Promise<CutoverResult> {
-    return this.#engine!.cutover({ comparesChecksums, timeoutMs }, onStep, this.#stop.signal);
+    return this.#engine!.cutover({ comparesChecksums, timeoutMs, mayFinish }, onStep, this.#stop.signal);
   }
 
   /** Compares the schema dumps, and the contents of all tables, sequences and large objects. */
