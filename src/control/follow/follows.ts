@@ -53,13 +53,14 @@ const HANDOVER_MS = 15_000;
 export interface CutoverRequest extends Pick<CutoverOptions, 'comparesChecksums' | 'timeoutMs'> {
   /** How long to look for writes to the source afterwards. */
   readonly watchMs: number;
+  /** Runs in the transaction that makes the branch writable. */
+  readonly onSwitch: () => void;
 }
 
-type VerifiedCutover = CutoverResult & {
+interface VerifiedCutover extends CutoverResult, Pick<CutoverRequest, 'watchMs' | 'onSwitch'> {
   readonly job: Job;
-  readonly watchMs: number;
   readonly marks?: Marks | undefined;
-};
+}
 
 type CopyRequest = Omit<CheckRequest, 'slot'>;
 
@@ -216,7 +217,7 @@ export class Follows {
   }
 
   /** Ends following only if the request accepts every note of the verification, such as a table that is left out. */
-  async cutover(projectId: string, { watchMs, ...options }: CutoverRequest, signal: AbortSignal) {
+  async cutover(projectId: string, { watchMs, onSwitch, ...options }: CutoverRequest, signal: AbortSignal) {
     const consent = currentConsent();
     const { row, branch } = this.#following(projectId);
     this.#parts.context.operations.locks.check('cutover', { branchId: branch.id });
@@ -268,7 +269,7 @@ export class Follows {
       signal.throwIfAborted();
       await job.step('switch');
       await this.#withEngineStopped(row, branch, () =>
-        this.#makeWritable(row, branch, { ...result, job, watchMs, marks }),
+        this.#makeWritable(row, branch, { ...result, job, watchMs, onSwitch, marks }),
       );
       return { ...result, left: await this.reconciler.settle(projectId) };
     });
@@ -334,6 +335,7 @@ export class Follows {
             ? null
             : newWatch(now() + cutover.watchMs, cutover.verifiedLsn, branchLsn, cutover.marks);
         this.records.update(row.id, { stop_reason: CUT_OVER, watch });
+        cutover.onSwitch();
       }
       metadata.update('branches', branch.id, {
         follow_method: null,

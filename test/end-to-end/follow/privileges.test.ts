@@ -1,14 +1,15 @@
 /** Each role logs in through the proxy, and gets the same rows and errors as in the source. */
 import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
-import { writeFileSync } from 'node:fs';
-import { join } from 'node:path';
+import { mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
+import { tmpdir } from 'node:os';
+import { dirname, join } from 'node:path';
 import { after, before, test } from 'node:test';
 import type { Follow, Login } from '../../../src/api/v2/follow/follows.ts';
 import { seededRandom } from '../../../src/sharding/plan/random-statements.test-data.ts';
 import { rounds, scaled, slow, slowIf } from '../../extent.ts';
 import { FollowedSource } from '../../harness/follow/followed-source.ts';
-import { TestPlatform } from '../../harness/platform.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { failure, FollowedProject } from './followed-platform.ts';
 import { LOGINS, outcomesOf, randomChange, SETUP } from './random-privileges.ts';
 
@@ -16,10 +17,14 @@ const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 const CHANGES_PER_ROUND = 40;
 const PASSWORD = 'pre=sent @/ ü';
 
+const pauseFile = join(mkdtempSync(join(tmpdir(), 'strata-privileges-')), 'pause');
 let platform: TestPlatform;
 
-before(async () => void (platform = await TestPlatform.start()));
-after(() => platform?.destroy());
+before(async () => void (platform = await TestPlatform.start({ env: { STRATA_TEST_PAUSE: pauseFile } })));
+after(async () => {
+  rmSync(dirname(pauseFile), { recursive: true });
+  await platform?.destroy();
+});
 
 async function follow(source: FollowedSource, name: string, ...options: string[]): Promise<FollowedProject> {
   const args = ['follow', '--yes', '--from', source.url(), '--name', name, '--method', name.split('-')[0]!, ...options];
@@ -105,7 +110,7 @@ for (const method of ['logical', 'physical']) {
   );
 }
 
-test('a physical cutover names and revokes the privileges that lead to those of a superuser', async () => {
+test("a physical cutover names and revokes a superuser's privileges, and a crash loses no password", async () => {
   await using source = await FollowedSource.create();
   await source.sql(
     `DROP ROLE rds_superuser; GRANT pg_monitor, pg_read_server_files TO app;
@@ -116,9 +121,17 @@ test('a physical cutover names and revokes the privileges that lead to those of 
   const project = await follow(source, 'physical-limits');
   const args = [...cutover(project, 'app=present'), '--no-checksums', '--accept-notes'];
   assert.match(await failure(platform.cli(args)), /archive_command.*app in pg_read_server_files.*pg_ls_dir.*pg_authid/);
-  await platform.cli(args);
+  writeFileSync(pauseFile, 'cutover:end');
+  const interrupted = failure(platform.cli(args));
+  await waitUntil(() => readFileSync(pauseFile, 'utf8') === '', 'the branch is writable', 120_000);
+  await platform.killEverything();
+  rmSync(pauseFile);
+  await interrupted;
+  await platform.start();
+  const uri = await uriOf(project, project.branchId, 'app');
+  assert.equal(new URL(uri).password, 'present');
   const powers = `SELECT pg_has_role('pg_read_server_files', 'MEMBER'),
     has_function_privilege('pg_ls_dir(text)', 'EXECUTE'),
     has_any_column_privilege('pg_authid', 'UPDATE'), has_parameter_privilege('archive_command', 'ALTER SYSTEM')`;
-  assert.equal(await platform.psql(powers, await uriOf(project, project.branchId, 'app')), 'f|f|f|f');
+  assert.equal(await platform.psql(powers, uri), 'f|f|f|f');
 });

@@ -68,12 +68,12 @@ export function registerFollows({ serve, control }: ApiScope): void {
     // no writes.
     const signal = whileConnected(reply, new StrataError('conflict', 'the cutover was cancelled'));
     const watchMs = 1000 * (body?.watch_seconds ?? WATCH_SECONDS_DEFAULT);
-    const options = { comparesChecksums: checksums, timeoutMs: seconds * 1000, watchMs };
-    const setPasswords = await prepareLogins(control, params.project, new Map(Object.entries(passwords)));
+    const prepared = await prepareLogins(control, params.project, new Map(Object.entries(passwords)));
+    const options = { comparesChecksums: checksums, timeoutMs: seconds * 1000, watchMs, onSwitch: prepared.store };
     const { left, tableCount, notes } = await follows.cutover(params.project, options, signal);
     const warnings = [BYPASS_WARNING];
     // The cutover has happened, so a failure from here on must not look like its failure.
-    const logins = await setPasswords(remoteHostOf(request)).catch((error: Error) => {
+    const logins = await prepared.finish(remoteHostOf(request)).catch((error: Error) => {
       const hint = 'use "strata connection-string --role", or ALTER ROLE … PASSWORD';
       warnings.push(`could not give the roles their connection strings (${error.message}): ${hint}`);
       return [];

@@ -2,15 +2,16 @@
 import type { Login } from '../../../api/v2/follow/follows.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { Control } from '../../control.ts';
-import { DEFAULT_ROLE_NAME } from '../../core/identifiers.ts';
+import { DEFAULT_ROLE_NAME, isReservedRole } from '../../core/identifiers.ts';
 import { type NewRole, prepareRole } from '../../endpoints/catalog.ts';
 import type { BranchRow, RoleRow } from '../../metadata/metadata.ts';
 import { targetDatabase } from '../follow-run.ts';
 import { loadSourceCode } from '../source-code.ts';
 
 /**
- * Checks the operator's passwords and computes the verifiers, while the application still runs. Call the result after
- * the cutover: it sets the passwords, and returns the login roles' connection strings, with the known passwords.
+ * Checks the operator's passwords and computes the verifiers, while the application still runs. Call `store` in the
+ * transaction that ends following, so that no crash loses those passwords. Call `finish` afterwards: it sets the other
+ * passwords, and returns the login roles' connection strings, with the known passwords.
  */
 export async function prepareLogins(control: Control, projectId: string, passwords: ReadonlyMap<string, string>) {
   const { context, catalog, endpoints, branches, follows } = control;
@@ -39,6 +40,17 @@ export async function prepareLogins(control: Control, projectId: string, passwor
   for (const name of names) prepared.set(name, await prepareRole(name, passwords.get(name)));
 
   const given = new Map<string, NewRole>();
+  const store = (): void => {
+    // The roles of a physical copy are first read when it starts.
+    const listed = new Set(catalog.roles(follow.branch_id).map(({ name }) => name));
+    for (const role of prepared.values()) {
+      // Only Postgres can tell whether a reserved name belongs to the source's role or to the platform's.
+      if (!passwords.has(role.name) || isReservedRole(role.name)) continue;
+      if (listed.has(role.name)) catalog.setPassword(current(), role);
+      else catalog.insertRole(current(), role);
+      given.set(role.name, role);
+    }
+  };
   const setPasswords = async (): Promise<void> => {
     // The proxy cannot check an MD5 password, which a physical copy can have.
     const renewed = loginRoles().filter(
@@ -51,7 +63,7 @@ export async function prepareLogins(control: Control, projectId: string, passwor
     if (roles.length > 0) await endpoints.catalogSync.applyCatalog(current());
   };
 
-  return async (remoteHost: string | undefined): Promise<Login[]> => {
+  const finish = async (remoteHost: string | undefined): Promise<Login[]> => {
     // The compute's start then sets the passwords of the known roles, which shortens the application's pause.
     if (follow.method === 'logical') await setPasswords();
     await endpoints.catalogSync.refreshOrFail(current());
@@ -65,4 +77,5 @@ export async function prepareLogins(control: Control, projectId: string, passwor
       return { role: row.name, connection_uri: uriOf(false), pooled_connection_uri: uriOf(true) };
     });
   };
+  return { store, finish };
 }
