@@ -23,6 +23,11 @@ export interface ConnectOptions {
    * Default: the project `strata-tests`, which is created if necessary.
    */
   readonly project?: string | undefined;
+  /**
+   * The role of each lease's `url`. Default: the application's role if the project's followed source uses row-level
+   * security, or else the role of `setup`.
+   */
+  readonly role?: string | undefined;
 }
 
 /** A connection to a platform. It does not keep the process running. */

@@ -4,7 +4,9 @@
  */
 import { isIP } from 'node:net';
 import { type TrustingClient, verifiedUri } from '../api/client/verified-uri.ts';
+import type { Database } from '../api/v2/databases.ts';
 import { StrataError } from '../base/errors.ts';
+import { quoteForShell } from '../base/format.ts';
 import { isLoopback } from '../base/net/addresses.ts';
 import type { BrokerHost } from './broker/session.ts';
 
@@ -21,6 +23,8 @@ export function sharedHost(
   client: TrustingClient & { readonly origin: string },
   projectId: string,
   environment: NodeJS.ProcessEnv,
+  role: string | undefined,
+  defaultRoleOf = onlyApplicationRole,
 ): BrokerHost {
   const api = new URL(client.origin);
   // An endpoint's loopback address is unreachable from another machine or through a container's published port, so
@@ -29,14 +33,24 @@ export function sharedHost(
   const isSameHost = api.protocol === 'http:' && process.platform === 'linux';
   return {
     clientHost: (url) => (isSameHost || !isLocal(new URL(url)) ? undefined : hostOf(api)),
+    roleOf: (database) => role ?? defaultRoleOf(database),
     verified: (url) => verifiedUri(client, url, environment),
     describeKept({ name, url }) {
       // Omit the password: test output is often public, and the template's other leases accept the same password.
       const shown = Object.assign(new URL(url), { password: '' });
-      const command = `npx --no -- strata connection-string ${name} --project ${projectId}`;
+      const option = role === undefined ? '' : ` --role ${quoteForShell(role)}`;
+      const command = `npx --no -- strata connection-string ${name} --project ${projectId}${option}`;
       return `  ${shown.href}\nTo get the password, run:\n  ${command}`;
     },
   };
+}
+
+/** A test must meet the row-level security on which the application of a followed source relies. */
+function onlyApplicationRole({ name, login_role: owner, application_roles: roles }: Database): string | undefined {
+  if (roles === undefined || roles.length === 1) return roles?.[0];
+  const choices = roles.length === 0 ? '' : ` (${roles.join(', ')})`;
+  const problem = `database ${name} uses row-level security, which the role ${owner} bypasses`;
+  throw new StrataError('bad-request', `${problem}: pass the application's role to connectStrata as "role"${choices}`);
 }
 
 function isLocal(url: URL): boolean {

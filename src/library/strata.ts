@@ -41,7 +41,7 @@ export function environmentFor(url: string): Record<string, string | undefined> 
 
 /** Connects to a running platform or cluster, from any operating system. */
 export async function connectStrata(options: ConnectOptions = {}): Promise<Strata> {
-  checkOptions('connectStrata', options, { url: TEXT, key: TEXT, project: TEXT });
+  checkOptions('connectStrata', options, { url: TEXT, key: TEXT, project: TEXT, role: TEXT });
   const { url = process.env['STRATA_API_URL'], key = process.env['STRATA_API_KEY'] } = options;
   if (!url) throw new StrataError('bad-request', 'connectStrata needs an address: pass "url" or set STRATA_API_URL');
   if (!key) throw new StrataError('bad-request', 'connectStrata needs an API key: pass "key" or set STRATA_API_KEY');
@@ -51,7 +51,7 @@ export async function connectStrata(options: ConnectOptions = {}): Promise<Strat
   const origin = apiOrigin(url);
   const api = new HttpClient(origin, key.trim());
   const projectId = await findTestProject(api, options.project);
-  const broker = new Broker(api, projectId, sharedHost(api, projectId, process.env));
+  const broker = new Broker(api, projectId, sharedHost(api, projectId, process.env, options.role));
   // By default, start no spare test databases in advance. Test runners kill their workers without notice, so the spares
   // could not be deleted, and their branches would remain until they expire.
   return strataOf({ ...broker.openSession(), close: () => broker.close() }, 0);

@@ -84,10 +84,8 @@ async function runShared(context: CliContext, options: ExecOptions, run: Run): P
   }
   const { api, project } = await openProject(context, options);
   const parent = await findParent(context, { api, project }, options.parent);
-  const broker = new Broker(api, project.id, {
-    ...sharedHost(api, project.id, context.environment),
-    roleOf: (database) => options.role ?? onlyApplicationRole(database),
-  });
+  const host = sharedHost(api, project.id, context.environment, options.role, onlyApplicationRole);
+  const broker = new Broker(api, project.id, host);
   const session = broker.openSession();
   try {
     await broker.purgeExpired();

@@ -145,7 +145,7 @@ export class Broker {
     const pool =
       this.#pools.get(parentId) ??
       new Pool({
-        create: () => this.#branches.hold(parentId, LEASE_PREFIX + randomBytes(6).toString('hex')),
+        create: () => this.#branches.hold(parentId, LEASE_PREFIX + randomBytes(6).toString('hex'), this.#host.roleOf),
         wake: (database) => this.#host.wake?.(database) ?? this.#branches.wake(database),
         warm: (database) => this.#host.warm?.(database),
         delete: ({ id }) => this.#branches.delete(id),

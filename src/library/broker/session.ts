@@ -52,8 +52,8 @@ export type Recycle = (database: Database) => Promise<Database | undefined> | un
 export interface BrokerHost {
   /** Returns the host to connect to, if the host in the platform's connection string is not reachable. */
   clientHost?(url: string): string | undefined;
-  /** Returns the role of a test database's connection string. The default is the role that can run migrations. */
-  roleOf?(database: ListedDatabase): string | undefined;
+  /** Returns the role of a lease's connection string. The default is the role that can run migrations. */
+  readonly roleOf?: (database: ListedDatabase) => string | undefined;
   /** Returns `url` with the parameters that verify the platform's certificate. */
   verified?(url: string): Promise<string>;
   /**

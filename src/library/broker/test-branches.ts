@@ -88,9 +88,9 @@ export class TestBranches {
 
   /**
    * Creates a test branch with an endpoint, and keeps renewing its expiry. Rejects with `conflict` if the name is in
-   * use.
+   * use. Without `roleOf`, the connection string has the role that can run migrations.
    */
-  async hold(parentId: string, name: string): Promise<Database> {
+  async hold(parentId: string, name: string, roleOf?: BrokerHost['roleOf']): Promise<Database> {
     await this.#keepPaceWithDeletions();
     await this.#readPrincipal();
     const created = await this.#expiring(parentId, this.#after(HOLD_MS), (expiry) =>
@@ -106,7 +106,7 @@ export class TestBranches {
     const { id } = created.branch;
     this.#held.set(id, parentId);
     try {
-      return { id, name, endpointId: created.endpoints[0]!.id, url: await this.#urlOf(created) };
+      return { id, name, endpointId: created.endpoints[0]!.id, url: await this.#urlOf(created, roleOf) };
     } catch (error) {
       await this.delete(id);
       throw error;
@@ -273,16 +273,17 @@ export class TestBranches {
     }
   }
 
-  async #urlOf(created: BranchCreated): Promise<string> {
-    const url = await this.#reachableUrl(created);
+  async #urlOf(created: BranchCreated, roleOf: BrokerHost['roleOf']): Promise<string> {
+    const url = await this.#reachableUrl(created, roleOf);
     return this.#host.verified?.(url) ?? url;
   }
 
-  async #reachableUrl({ branch, databases, connection_uris: uris = [] }: BranchCreated): Promise<string> {
+  async #reachableUrl(created: BranchCreated, roleOf: BrokerHost['roleOf']): Promise<string> {
+    const { branch, databases, connection_uris: uris = [] } = created;
     const first = uris.find(({ connection_parameters: { database } }) => database === databases[0]?.name);
     const [listed] = databases;
     // The response has the string of a followed application, but a template also runs migrations.
-    const wanted = listed && (this.#host.roleOf?.(listed) ?? (listed.application_roles && listed.login_role));
+    const wanted = listed && (roleOf?.(listed) ?? (listed.application_roles && listed.login_role));
     if (wanted !== undefined) {
       const query = { branch_id: branch.id, database_name: listed!.name, role_name: wanted };
       const uri = await this.#uriOf(query);

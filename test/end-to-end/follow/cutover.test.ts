@@ -7,6 +7,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { Pool } from 'pg';
 import type { Follow } from '../../../src/api/v2/follow/follows.ts';
 import type { LateWrite } from '../../../src/api/v2/follow/late-writes.ts';
+import { connectStrata } from '../../../src/library/strata.ts';
 import { slow } from '../../extent.ts';
 import { executable } from '../../harness/cli.ts';
 import { FollowedSource, SOURCE_PASSWORD } from '../../harness/follow/followed-source.ts';
@@ -114,6 +115,19 @@ for (const method of METHODS) {
           (await platform.cli(['exec', '--project', project.id, '--parent', 'dev', ...args, ...program])).stdout;
         assert.equal(await exec(), 'web\n');
         assert.equal(await exec('--role', 'stratadb_owner'), 'stratadb_owner\n');
+        const inLease = async (role?: string): Promise<string> => {
+          await using strata = await connectStrata({
+            url: `http://127.0.0.1:${platform.httpPort}`,
+            key: platform.apiKey,
+            project: project.id,
+            role,
+          });
+          const setup = async (url: string) =>
+            assert.equal(await platform.psql('SELECT count(*) FROM bills', url), '2');
+          return await platform.psql('TABLE bills', (await (await strata.template({ setup })).lease()).url);
+        };
+        assert.equal(await inLease(), 'web');
+        assert.equal(await inLease('stratadb_owner'), 'web\nother');
         return;
       }
       assert.notEqual(await source.sql(FOUND_BY_INDEX), '58');
