@@ -8,6 +8,7 @@ import { noMinio } from '../../clients/programs.ts';
 import { slow } from '../../extent.ts';
 import { TestCluster } from '../../harness/cluster.ts';
 import { waitUntil } from '../../harness/platform.ts';
+import { TestClocks } from '../cluster/test-clocks.ts';
 import { assertWhole, assertWritable, LEDGER, LEDGER_INIT, LedgerWriters } from '../shards/ledger.ts';
 
 const connect = async (to: TestCluster) => to.connect(await to.connectionString());
@@ -55,4 +56,21 @@ test('the shards of a lost cluster return at one point', slow(noMinio), async ()
   await assertWhole(await connect(cluster), counts);
   await assertWritable(await connect(cluster));
   await cluster.cli(['scrub']);
+});
+
+test("a sharded branch keeps its last commit if the safekeepers' clocks were behind", slow(noMinio), async () => {
+  await using cleanup = new AsyncDisposableStack();
+  const clocks = cleanup.adopt(new TestClocks(), (each) => each.close());
+  const lost = cleanup.adopt(await TestCluster.start(), (each) => each.destroy());
+  for (const name of ['safekeeper-1', 'safekeeper-2', 'safekeeper-3']) {
+    await lost.stop(name);
+    await lost.start(name, clocks.set(name, -45));
+  }
+  await lost.sql(await lost.connectionString(), LEDGER);
+  await lost.cli(LEDGER_INIT);
+  await lost.cli(['shards', 'split']);
+  await lost.sql(await lost.connectionString(), 'UPDATE accounts SET balance = 7 WHERE tenant_id = 1');
+  const cluster = await loseAndRecover(lost, cleanup);
+  const balance = 'SELECT balance FROM accounts WHERE tenant_id = 1';
+  assert.equal(await cluster.sql(await cluster.connectionString(), balance), '7');
 });
