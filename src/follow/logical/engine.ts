@@ -322,7 +322,8 @@ export class LogicalEngine implements Following {
    */
   async #step(until?: number): Promise<void> {
     this.parts.sessions.signal.throwIfAborted();
-    const [due, { changeCount }, { summary }] = [this.#due, this.parts.applier, this.parts.state];
+    const changeCount = (): number => this.parts.applier.changeCount + this.parts.sequences.changeCount;
+    const [due, countBefore, { summary }] = [this.#due, changeCount(), this.parts.state];
     using synchronization = due && new Synchronization(this.parts, due, this.#views);
     try {
       if (synchronization !== undefined) await this.#synchronize(synchronization);
@@ -332,12 +333,13 @@ export class LogicalEngine implements Following {
       synchronization?.[Symbol.dispose]();
       await this.#recover(error, synchronization);
     }
-    const { largeObjects, activity } = this.parts.state.summary;
+    const { fingerprint, largeObjects, activity } = this.parts.state.summary;
     const isWritten =
-      this.parts.applier.changeCount !== changeCount ||
+      changeCount() !== countBefore ||
+      fingerprint !== summary.fingerprint ||
       largeObjects !== summary.largeObjects ||
       // A cutover polls the statistics itself, and so notices such a write before it is copied.
-      (this.#cutover === undefined && activity[LARGE_OBJECTS] !== summary.activity[LARGE_OBJECTS]);
+      (this.#cutover === undefined && !isDeepStrictEqual(activity, summary.activity));
     if (isWritten) this.writtenAtMs = performance.now();
   }
 

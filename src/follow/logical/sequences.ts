@@ -34,6 +34,8 @@ const UNCALLED_MS_PER_SEQUENCE = 4;
 export const BATCH_MS_PER_SEQUENCE = 0.42;
 
 export class Sequences {
+  /** How often `write` has changed a value. */
+  changeCount = 0;
   readonly #probe: Probe;
   readonly #target: TargetSession;
   readonly #inSource: Query;
@@ -118,6 +120,7 @@ export class Sequences {
   async write(values: SequenceValues): Promise<void> {
     const changed = [...values].filter(([name, value]) => !isSame(this.#written.get(name), value));
     if (changed.length === 0) return;
+    this.changeCount++;
     await this.#target.client.query(
       `SELECT count(setval(name, last, is_called))
        FROM unnest($1::regclass[], $2::int8[], $3::bool[]) AS new (name, last, is_called)`,

@@ -30,7 +30,7 @@ import { jobNotes, jobSettingsOf, subscriptionNotes } from './worker-notes.ts';
 export interface Cutover extends CutoverOptions {
   readonly spec: FollowSpec;
   readonly headLsn: () => Promise<Lsn>;
-  /** Returns the `performance.now` time of the last known change of a row or a large object. */
+  /** Returns the `performance.now` time of the last known write. */
   readonly writtenAtMs: () => number;
   readonly onStep: (text: string) => Promise<void>;
   readonly signal: AbortSignal;

@@ -204,15 +204,15 @@ class Run {
       let { prevRecordLsn: lastRecordLsn } = await pageserver.resolveLsn(timelineId, proposer.endLsn);
       const pgVersion = toPgVersion(timeline.pgVersion);
       const recoverable = new RecoverablePosition(this.#observer.uploaded);
-      const onRowChange = (): void => void (this.#watch.writtenAtMs = performance.now());
+      const onWrite = (): void => void (this.#watch.writtenAtMs = performance.now());
       const relay = new WalRelay({
-        ...{ session, slot: spec.name, proposer, recoverable, pgVersion, lastRecordLsn, onRowChange, signal },
+        ...{ session, slot: spec.name, proposer, recoverable, pgVersion, lastRecordLsn, onWrite, signal },
       });
       if (!this.#isCopied) {
         this.#spool ??= new WalSpool(this.#options.spoolPath(timelineId), timeline.startLsn);
         lastRecordLsn = await relay.appendStored(this.#spool.drain(proposer.endLsn));
         await this.#spool.remove();
-        onRowChange();
+        onWrite();
       }
       const read: BranchWal['read'] = (fromLsn, toLsn) => readWal(spec, fromLsn, toLsn);
       const branch = { startLsn: timeline.startLsn, endLsn: proposer.endLsn, lastRecordLsn, read };

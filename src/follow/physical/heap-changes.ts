@@ -1,6 +1,6 @@
 /** Reads which rows of users' files a WAL record changes. pageserver/redo/heap.ts and heap2.ts have the layouts. */
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
-import { RM_HEAP, RM_HEAP2 } from '../../postgres/rmgr.ts';
+import { RM_HEAP, RM_HEAP2, RM_SEQ } from '../../postgres/rmgr.ts';
 import { findBlock, type WalRecord } from '../../postgres/wal/record.ts';
 
 export interface HeapChange {
@@ -14,13 +14,17 @@ export interface HeapChange {
 const [OPERATION, INIT_PAGE] = [0x70, 0x80];
 const [INSERT, DELETE, UPDATE, HOT_UPDATE, MULTI_INSERT] = [0x00, 0x10, 0x20, 0x40, 0x50];
 const DELETE_IS_SUPER = 0x08;
-/** pg_largeobject and pg_largeobject_metadata. Once they are rewritten, their files have numbers like a user's. */
-const LARGE_OBJECT_FILES: readonly number[] = [2613, 2995];
+/** pg_statistic, pg_statistic_ext_data and their TOAST tables, which automatic ANALYZE writes. */
+const STATISTICS_FILES: readonly number[] = [2619, 2840, 3429, 3430];
 
-/** Returns true if the record changes a row of a user's table, or a large object. */
+/**
+ * Returns true if the record changes a row, a large object, a sequence or the schema. The shared catalogs do not count,
+ * because an operator changes them to stop the application.
+ */
 export function changesData(record: WalRecord): boolean {
+  if (record.rmid === RM_SEQ) return true;
   const file = changedFile(record);
-  return file >= FIRST_NORMAL_OID || LARGE_OBJECT_FILES.includes(file);
+  return file !== 0 && record.blocks[0]!.db !== 0 && !STATISTICS_FILES.includes(file);
 }
 
 export function heapChanges(record: WalRecord): HeapChange[] {

@@ -17,7 +17,7 @@ const LOCKOUTS_MAX = 20;
 const STATE = { text: `${SERVER_STATE}, ${ACCESS} AS access`, query_timeout: ANSWER_TIMEOUT_MS };
 
 export class SourceWatch {
-  /** The `performance.now` time at which the last change of a row or a large object arrived, or else the run began. */
+  /** The `performance.now` time at which the last write arrived (`changesData`), or else the run began. */
   writtenAtMs = performance.now();
   readonly #source: SourceConnection;
   readonly #observer: Observer;

@@ -37,7 +37,7 @@ export interface RelayOptions {
   readonly pgVersion: PgVersion;
   /** The start of the log's last record. */
   readonly lastRecordLsn: Lsn;
-  readonly onRowChange: () => void;
+  readonly onWrite: () => void;
   readonly signal: AbortSignal;
 }
 
@@ -119,7 +119,7 @@ export class WalRelay {
       if (halt !== undefined) return;
       accepted = record;
       if (isCommit(record)) this.#sample(record, sentAtUs);
-      else if (changesData(record)) this.#options.onRowChange();
+      else if (changesData(record)) this.#options.onWrite();
     };
     const records = new WholeRecords(fromLsn, pgVersion, { prevLsn: this.#lastRecordLsn, onRecord });
     let receivedLsn = fromLsn;

@@ -57,19 +57,25 @@ for (const [name, [write, invariant]] of Object.entries(CASES)) {
   });
 }
 
-test("a write to a large object before a cutover ends the source's silence", async () => {
-  await using followed = await pair.database('silence', `SELECT lo_from_bytea(77, 'a')`);
+test("a write that changes no row ends the source's silence, even before a cutover", async () => {
+  await using followed = await pair.database('silence', `SELECT lo_from_bytea(77, 'a'); CREATE SEQUENCE s`);
   followed.start();
   await followed.until('the copy is complete', () => followed.isCopied);
-  const beforeMs = performance.now();
-  await followed.inSource(`SELECT lo_put(77, 0, 'b')`);
-  await followed.until('the write arrives', async () => (await followed.inTarget('SELECT lo_get(77)')) === 'b');
-  const silentSinceMs: number[] = [];
-  await followed.cutover(undefined, undefined, false, async (silentMs) => {
-    silentSinceMs.push(performance.now() - silentMs);
-    return true;
-  });
-  assert(silentSinceMs[0]! >= beforeMs);
+  for (const [write, hasArrived] of [
+    [`SELECT lo_put(77, 0, 'b')`, `SELECT lo_get(77) = 'b'`],
+    ['CREATE VIEW v AS SELECT 1', `SELECT count(*) = 1 FROM pg_class WHERE relname = 'v'`],
+    [`SELECT nextval('s')`, 'SELECT is_called FROM s'],
+  ] as const) {
+    const beforeMs = performance.now();
+    await followed.inSource(write);
+    await followed.until('the write arrives', async () => (await followed.inTarget(hasArrived)) === 'true');
+    const silentSinceMs: number[] = [];
+    await followed.cutover(undefined, undefined, false, async (silentMs) => {
+      silentSinceMs.push(performance.now() - silentMs);
+      return true;
+    });
+    assert(silentSinceMs[0]! >= beforeMs, write);
+  }
 });
 
 test('the stream shows neither a write to a large object, nor where the rows of a refresh begin', async () => {
