@@ -28,6 +28,11 @@ export interface ConnectOptions {
    * security, or else the role of `setup`.
    */
   readonly role?: string | undefined;
+  /**
+   * Builds templates although the project's followed branch has materialized views or large objects from another moment
+   * than its tables. Default: false.
+   */
+  readonly acceptMixedMoments?: boolean | undefined;
 }
 
 /** A connection to a platform. It does not keep the process running. */

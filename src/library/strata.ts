@@ -10,7 +10,7 @@ import { findTestProject } from './broker/project.ts';
 import { strataOf } from './client.ts';
 import type { ConnectOptions, StartOptions, Strata } from './contract.ts';
 import { programEnvironment } from './environment/program-environment.ts';
-import { checkOptions, PG_VERSION, TEXT } from './options.ts';
+import { BOOLEAN, checkOptions, PG_VERSION, TEXT } from './options.ts';
 import { joinPrivatePlatform } from './private-platform.ts';
 import { apiOrigin, sharedHost } from './shared-platform.ts';
 
@@ -41,7 +41,8 @@ export function environmentFor(url: string): Record<string, string | undefined> 
 
 /** Connects to a running platform or cluster, from any operating system. */
 export async function connectStrata(options: ConnectOptions = {}): Promise<Strata> {
-  checkOptions('connectStrata', options, { url: TEXT, key: TEXT, project: TEXT, role: TEXT });
+  const rules = { url: TEXT, key: TEXT, project: TEXT, role: TEXT, acceptMixedMoments: BOOLEAN };
+  checkOptions('connectStrata', options, rules);
   const { url = process.env['STRATA_API_URL'], key = process.env['STRATA_API_KEY'] } = options;
   if (!url) throw new StrataError('bad-request', 'connectStrata needs an address: pass "url" or set STRATA_API_URL');
   if (!key) throw new StrataError('bad-request', 'connectStrata needs an API key: pass "key" or set STRATA_API_KEY');
@@ -51,7 +52,10 @@ export async function connectStrata(options: ConnectOptions = {}): Promise<Strat
   const origin = apiOrigin(url);
   const api = new HttpClient(origin, key.trim());
   const projectId = await findTestProject(api, options.project);
-  const broker = new Broker(api, projectId, sharedHost(api, projectId, process.env, options.role));
+  const broker = new Broker(api, projectId, {
+    ...sharedHost(api, projectId, process.env, options.role),
+    ...(options.acceptMixedMoments && { acceptance: { accept_mixed_moments: true } }),
+  });
   // By default, start no spare test databases in advance. Test runners kill their workers without notice, so the spares
   // could not be deleted, and their branches would remain until they expire.
   return strataOf({ ...broker.openSession(), close: () => broker.close() }, 0);

@@ -1,5 +1,6 @@
 /** Keeps a copy from beginning where a followed branch was not one moment of its source (follow/deviations.ts). */
 import type { Risk } from '../../api/access/risks.ts';
+import type { BranchPoint } from '../../api/control.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import { requireAccepted } from '../core/consent.ts';
 import type { ControlContext } from '../core/context.ts';
@@ -26,6 +27,17 @@ export function requireOneMoment(context: ControlContext, point: { branch: Branc
     message: `at this point, branch ${branch.name} is not one moment of its source, because ${message}: ${advice}`,
   });
   requireAccepted(found.map(riskOf));
+}
+
+/** Like `requireOneMoment`, for a masked copy that keeps large objects. It computes materialized views itself. */
+export function largeObjectRisks(context: ControlContext, name: string, { timelineId, lsn }: BranchPoint): Risk[] {
+  return deviationsAt(context, timelineId, lsn)
+    .filter(({ message }) => /^(the )?large objects /.test(message))
+    .map(({ message }) => ({
+      name: 'accept_mixed_moments',
+      subject: message,
+      message: `branch ${name} is not one moment of its source, because ${message}: the rules keep large objects`,
+    }));
 }
 
 /** Returns the field of an API response for a branch that was just created or restored. */

@@ -12,6 +12,7 @@ import type { MaskWarning } from '../../api/v2/masks/masks.ts';
 import { exposureRisks, rejectProblems, subjectOf } from '../../api/v2/masks/problems.ts';
 import { quoteForShell } from '../../base/format.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
+import { largeObjectRisks } from '../branches/source-moments.ts';
 import { type Consent, requireAccepted } from '../core/consent.ts';
 import { flatRules, type ProposedRule } from '../merge/request-records.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
@@ -21,6 +22,7 @@ import {
   type AcceptedExposures,
   maskedBranches,
   type MaskParts,
+  type Review,
   type SourceState,
   storedReview,
   storedRules,
@@ -83,9 +85,17 @@ export async function requireSafe(
     ...warnings
       .filter(({ kind }) => kind === 'incomplete')
       .map((each) => ({ name: 'accept_exposed' as const, subject: subjectOf(each), message: each.message })),
+    ...momentRisks(parts, state, rules, review),
   ];
   requireAccepted(risks, consent);
   return acceptancesOf(open, rules);
+}
+
+/** Returns the risks of kept large objects that the branch has not accepted before. Some last as long as the follow. */
+export function momentRisks({ context }: MaskParts, state: SourceState, rules: MaskRules, review?: Review): Risk[] {
+  if (!rules.databases.some(({ largeObjects }) => largeObjects === 'keep')) return [];
+  const risks = largeObjectRisks(context, state.source.name, state);
+  return risks.filter(({ subject }) => !review?.acceptedMoments?.includes(subject!));
 }
 
 /** Returns the notes of `strata doctor` on masked branches that have not passed `requireSafe`. */

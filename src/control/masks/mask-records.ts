@@ -56,6 +56,8 @@ export interface Review {
   readonly copy?: { readonly originalId: string; readonly stagedId: string; readonly atMs: number } | undefined;
   readonly acceptedTexts?: AcceptedTexts | undefined;
   readonly acceptedExposures?: AcceptedExposures | undefined;
+  /** The accepted subjects of `accept_mixed_moments`. */
+  readonly acceptedMoments?: readonly string[] | undefined;
   /** True once a refresh has searched for exposures. Releases before 0.20.0 have published them. */
   readonly isSearched?: boolean | undefined;
   /** The rule version of a refresh that may have written, and has not finished (attempted-rules.ts). */

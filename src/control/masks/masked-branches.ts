@@ -28,7 +28,7 @@ import { assertMayExpire, expiryAt } from '../branches/branch-expiry.ts';
 import { insertBranch, rootTimeline } from '../branches/branch-row.ts';
 import { type BranchCreateOptions, refuseUnsupported } from '../branches/branches.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
-import type { Consent } from '../core/consent.ts';
+import { type Consent, requireAccepted } from '../core/consent.ts';
 import { newBranchId } from '../core/ids.ts';
 import { clusterVersionObstacle, requireClusterVersion } from '../metadata/settings.ts';
 import { hasTransactionEnded } from '../diff/changed-pages.ts';
@@ -37,7 +37,7 @@ import { postgresOf } from '../metadata/branch-versions.ts';
 import { hasMaskedTimeline, isUnsettled } from '../metadata/managed-branches.ts';
 import type { BranchRow, Metadata, OperationRow, ProjectRow } from '../metadata/metadata.ts';
 import { applyNewRules, correctsAttempt } from './attempted-rules.ts';
-import { type Publication, REPLACED, requireSafe, withAcceptances } from './exposures.ts';
+import { momentRisks, type Publication, REPLACED, requireSafe, withAcceptances } from './exposures.ts';
 import { copyInFull } from './full-copy.ts';
 import { applyChanges, rollBack } from './incremental-refresh.ts';
 import { inspect, tryCopy } from './inspection.ts';
@@ -317,8 +317,15 @@ export class MaskedBranches {
     const searchedLsn = isIncremental && review?.isSearched ? base.lsn : undefined;
     const publication = { rules, isGiven, unreviewed, searchedLsn, branch, consent };
     const accepted = options.accepted ?? (hasNothingToDecide ? {} : await requireSafe(parts, state, publication));
+    const moments = hasNothingToDecide ? [] : momentRisks(parts, state, rules, review);
+    // `options.accepted` is from an earlier state of the source.
+    requireAccepted(moments, { ...consent, taken: [] });
+    const acceptedMoments = [...(review?.acceptedMoments ?? []), ...moments.map(({ subject }) => subject!)];
     options.onAccepted?.();
-    const exposures = () => ({ acceptedExposures: withAcceptances(metadata, branch.id, accepted, rules) });
+    const exposures = () => ({
+      acceptedExposures: withAcceptances(metadata, branch.id, accepted, rules),
+      ...(acceptedMoments.length > 0 && { acceptedMoments }),
+    });
     if (branch.state === 'init' && (review === undefined || isGiven)) {
       review ??= { lineage, tables: (await inspect(parts, state, { rules })).reviewedTables };
       // Store the rules now, so that the copy can continue after a crash. An earlier attempt had other rules.

@@ -3,6 +3,7 @@ import { type IncomingMessage, request as httpRequest } from 'node:http';
 import { request as httpsRequest } from 'node:https';
 import { text } from 'node:stream/consumers';
 import manifest from '../../../package.json' with { type: 'json' };
+import { describeRisks, type Risk } from '../../api/access/risks.ts';
 import { ApiClient, type EncodedRequest } from '../../api/client/api-client.ts';
 import { compareReleases, explainError, platformRelease, type ReleaseMismatch } from '../../api/client/releases.ts';
 import { type ResponseHead, withRetryAfter } from '../../api/client/retry-after.ts';
@@ -105,11 +106,15 @@ function resultOf(origin: string, status: number, body: string, mismatch: Releas
     const next = 'check the URL, which must have the port of the API (--http-port)';
     throw new StrataError('unavailable', `${origin} did not return a Strata API response (HTTP ${status}): ${next}`);
   }
+  if (content.risks?.every(({ name }) => name === 'accept_mixed_moments')) {
+    const next = 'to accept that, pass "acceptMixedMoments: true" to connectStrata';
+    throw new StrataError('risk-not-accepted', `${describeRisks(content.risks)}\n${next}`);
+  }
   const code = (Object.keys(errorTable) as ErrorCode[]).find((each) => publicCode(each) === content.code);
   throw new StrataError(code ?? 'internal', explainError(status, content.message, mismatch));
 }
 
-function parseObject(body: string): { readonly code?: string; readonly message?: string } | undefined {
+function parseObject(body: string): { code?: string; message?: string; risks?: readonly Risk[] } | undefined {
   try {
     return (JSON.parse(body) as object | null) ?? undefined;
   } catch {

@@ -60,7 +60,9 @@ export class Broker {
           const next = 'omit the option "superuser", or use startStrata';
           throw new StrataError('bad-request', `a shared platform gives no role superuser privileges: ${next}`);
         }
-        const claim = await claimTemplate(branches, hash, closed.signal);
+        // A process gets no template that needed a risk which only another process has accepted.
+        const risks = Object.keys(this.#host.acceptance ?? {}).join();
+        const claim = await claimTemplate(branches, hash + risks, closed.signal);
         if (claim.kind === 'built') return claim;
         await own(claim);
         await this.#host.prepare?.(claim, superuser ?? true).catch(async (error: Error) => {

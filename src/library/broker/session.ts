@@ -1,4 +1,5 @@
 /** The interfaces between the broker, which provides test databases, and its clients and the platform. */
+import type { Acceptance } from '../../api/access/risks.ts';
 import type { Database as ListedDatabase } from '../../api/v2/databases.ts';
 import type { RowDifference } from '../../api/v2/diffs.ts';
 
@@ -54,6 +55,8 @@ export interface BrokerHost {
   clientHost?(url: string): string | undefined;
   /** Returns the role of a lease's connection string. The default is the role that can run migrations. */
   readonly roleOf?: (database: ListedDatabase) => string | undefined;
+  /** The risks that each new branch accepts. */
+  readonly acceptance?: Acceptance;
   /** Returns `url` with the parameters that verify the platform's certificate. */
   verified?(url: string): Promise<string>;
   /**

@@ -101,6 +101,7 @@ export class TestBranches {
           endpoints: [{ type: 'read_write' }],
           annotation_value: { [MARK]: '' },
         },
+        accepted: this.#host.acceptance ?? {},
       }),
     );
     const { id } = created.branch;
@@ -122,6 +123,7 @@ export class TestBranches {
     await this.#api.request('POST /projects/:project/branches', {
       project: this.#projectId,
       body: { branch, annotation_value: { [MARK]: note } },
+      accepted: this.#host.acceptance ?? {},
     });
   }
 

@@ -3,12 +3,13 @@
  * moment of the source, and each slot that a follow gives up.
  */
 import assert from 'node:assert/strict';
-import { chmodSync, mkdtempSync, readdirSync, rmSync } from 'node:fs';
+import { chmodSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
 import { after, before, test } from 'node:test';
 import type { Follow, FollowCheck } from '../../../src/api/v2/follow/follows.ts';
+import { connectStrata } from '../../../src/library/strata.ts';
 import { slow } from '../../extent.ts';
 import { FollowedSource, SOURCE_PASSWORD } from '../../harness/follow/followed-source.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
@@ -135,12 +136,31 @@ test('only the children of the moments with a deviation need to accept it', asyn
   };
   await assertAsks('create', 'first');
   await assertAsks('reset', 'first', '--yes');
+  const access = { url: `http://127.0.0.1:${platform.httpPort}`, key: platform.apiKey, project: 'prod' };
+  await using accepting = await connectStrata({ ...access, acceptMixedMoments: true });
+  await accepting.template();
+  await using strata = await connectStrata(access);
+  await assert.rejects(strata.template(), /view hidden.*"acceptMixedMoments: true"/s);
   const then = new Date().toISOString();
   await source.sql('GRANT SELECT ON hidden TO app', 'postgres');
   await waitUntil(async () => !/hidden/.test(await run('follow', 'status', 'prod')), 'the view is copied');
   assert.doesNotMatch(await branches('create', 'exact'), warning);
   await assertAsks('create', 'past', '--at', then);
   await run('follow', 'stop', '--yes', 'prod');
+});
+
+test('a masked branch that keeps large objects from another moment needs to accept that once', async () => {
+  await using source = await FollowedSource.create();
+  await source.sql('SELECT count(lo_create(0)) FROM generate_series(1, 1001)');
+  const { project } = await follow(source.url(), 'files');
+  const branches = (...args: string[]) => platform.cli(['branches', ...args, '--project', 'files']);
+  const file = join(platform.dataDir, 'masks.yaml');
+  writeFileSync(file, 'databases: {shop: {large_objects: keep, tables: {}}}');
+  const create = ['create', 'safe', '--masked', file];
+  assert.match(await failure(branches(...create)), /rules keep large objects.*--accept-mixed-moments/s);
+  await branches(...create, '--accept-mixed-moments');
+  await branches('refresh', 'safe', '--full');
+  await platform.cli(['follow', 'stop', '--yes', project.id]);
 });
 
 test(

@@ -100,7 +100,7 @@ function registerMaskedBranches({ serve, show, control }: ApiScope): void {
     await restrictMaskSource(control, access, source);
     const fields = { ...asked, secret, refreshSeconds: body.refresh_interval_seconds };
     const created = masks.create(project, source, fields, checked);
-    const options = { rules: () => Promise.resolve(rules), accepted, onProgress: progressReporter() };
+    const options = { rules: () => Promise.resolve(rules), accepted, consent, onProgress: progressReporter() };
     const { run, operationId } = await masks.refresh(created, options).catch((error: unknown) => {
       if (!control.endpoints.lifecycle.isClosed && metadata.byId('branches', created.id)?.deleted_at === null) {
         branches.remove(created);

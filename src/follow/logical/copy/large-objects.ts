@@ -81,7 +81,7 @@ export class LargeObjectCopies {
     await this.#readContents(snapshot, deadlineMs);
   }
 
-  /** Returns a note if the objects may not be those of the snapshot. */
+  /** Returns a note if the objects may not be those of the snapshot. `largeObjectRisks` knows it by its first words. */
   async write(): Promise<string[]> {
     const [{ state, probe }, { method, text, visibility }] = [this.#parts, this.#version];
     const isLate = this.#uncompared.length > 0 || [...this.#changed.values()].includes(undefined);
