@@ -186,7 +186,9 @@ test("a template without a superuser has an owner's privileges, in its setup and
   const migrate = (url: string) => column(url, 'CREATE ROLE admin SUPERUSER');
   await strata.template({ setup: migrate, poolSize: 0 });
   await assert.rejects(strata.template({ setup: migrate, superuser: false }), { code: '42501' });
-  await using db = await (await strata.template({ setup, superuser: false, poolSize: 0 })).lease();
+  await using db = await (
+    await strata.template({ setup: (url) => column(url, NOTES), superuser: false, poolSize: 0 })
+  ).lease();
   const change = "CREATE EXTENSION pgcrypto; UPDATE notes SET body = current_setting('is_superuser')";
   await column(db.url, change);
   assert.deepEqual((await db.diff()).tables[0]!.rows[0]!.after, { id: '1', body: 'off' });
