@@ -114,6 +114,7 @@ import { sourceSteps } from './source-state.ts';
 const ELECTION_TIMEOUT_MS = 60_000;
 const HEAD_STALL_MS = 30_000;
 const SUSPEND_TIMEOUT_MS = 60_000;
+const [FAILED_START_STOP_MS, FAILED_START_STALL_MS] = [15_000, 4_000];
 /** A shutdown gets more time with more buffers, because its checkpoint may have to write all of them. */
 const CHECKPOINT_BYTES_PER_MS = 200 * 1024;
 /**
@@ -217,9 +218,18 @@ export class Compute extends BaseCompute {
     let instance = await early;
     let wal: WalStream | undefined;
     let created: Compute | undefined;
-    // If the start is aborted, kill Postgres. That also interrupts the steps below that wait for Postgres.
-    const onAbort = (): void => instance?.postgres.kill();
-    signal.addEventListener('abort', onAbort);
+    let stopping: Promise<void> | undefined;
+    // Postgres has moved the end of the WAL, so only a clean shutdown keeps the unlogged relations.
+    const stop = (): void => {
+      const hasUnlogged = instance?.hasUnlogged === true || instance?.isUnloggedStored === false;
+      if (hasUnlogged && created?.isStopping === false) {
+        stopping = created.suspend(FAILED_START_STOP_MS, FAILED_START_STALL_MS).catch((error: unknown) => {
+          log.warn({ err: error }, 'could not stop Postgres cleanly after its failed start');
+        });
+      } else if (stopping === undefined) instance?.postgres.kill();
+    };
+    // Stopping Postgres also interrupts the steps below that wait for it.
+    signal.addEventListener('abort', stop);
     try {
       instance ??= await startInstance(branch, startLsn, signal, times);
       const { instanceDir, isKept, postgres } = instance;
@@ -287,6 +297,8 @@ export class Compute extends BaseCompute {
       compute.cleanPages((session, stopping) => writtenEnd(session, () => compute.writtenLsn(stopping)));
       return compute;
     } catch (error) {
+      stop();
+      await stopping;
       await discard(instance);
       await wal?.close();
       const leader = wal?.proposer ?? proposer;
@@ -296,7 +308,7 @@ export class Compute extends BaseCompute {
       await leader?.close();
       throw error;
     } finally {
-      signal.removeEventListener('abort', onAbort);
+      signal.removeEventListener('abort', stop);
     }
   }
 

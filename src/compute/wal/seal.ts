@@ -9,15 +9,19 @@
  *    checkpoint, a standby forgets only the transactions that are older (ProcArrayApplyRecoveryInfo in procarray.c).
  * 2. A shutdown checkpoint, the same as a new primary would write.
  * 3. The AccessExclusive locks of prepared transactions, which a standby that starts at the checkpoint does not know.
+ * 4. The list of unlogged relations that a clean shutdown has stored, because it is valid only at the end of the WAL.
  *
  * WAL that ends with a shutdown checkpoint and needs no other record is left unchanged, so the kept cache stays valid.
  */
 import type { Basebackup } from '../../api/basebackup.ts';
+import { encodeFileMessage } from '../../api/files/decoding-files.ts';
+import { encodeSavedUnlogged, savedUnloggedOf } from '../../api/files/saved-unlogged.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
 import { timeLimitSignal } from '../../base/time-limit.ts';
 import { decodeControlFile } from '../../postgres/control-file.ts';
 import { forgeShutdownCheckpoint } from '../../postgres/forge-checkpoint.ts';
-import { RM_STANDBY, RM_XACT } from '../../postgres/rmgr.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
+import { RM_LOGICALMSG, RM_STANDBY, RM_XACT } from '../../postgres/rmgr.ts';
 import { toPgVersion } from '../../postgres/version.ts';
 import { encodeRecordAt } from '../../postgres/wal/writer.ts';
 import { decodeTwoPhaseFile, encodeAbort, type TwoPhaseState } from '../../postgres/xact-record.ts';
@@ -25,6 +29,7 @@ import { electProposer, type ProposerOptions } from '../../proposer/proposer.ts'
 
 const TIMEOUT_MS = 60_000;
 const XLOG_STANDBY_LOCK = 0x00;
+const XLOG_LOGICAL_MESSAGE = 0x00;
 const FIRST_NORMAL_XID = 3;
 /** pg_xact has two bits per transaction, in segments of 32 pages (access/clog.h). */
 const XIDS_PER_SEGMENT = 32 * 8192 * 4;
@@ -63,7 +68,7 @@ export async function sealWal(options: SealOptions, timelineId: string, stop: Ab
     if (prepared.length > 0 && state.absentFiles.length > 0) {
       state = await pageserver.basebackup(timelineId, startLsn, TIMEOUT_MS, signal, true);
     }
-    proposer.append(startLsn, encodeSeal(state, prepared));
+    proposer.append(startLsn, encodeSeal(timelineId, state, prepared));
     await proposer.waitCommitted(proposer.endLsn, signal);
   } finally {
     await proposer.close();
@@ -71,7 +76,7 @@ export async function sealWal(options: SealOptions, timelineId: string, stop: Ab
   await pageserver.waitLsn(timelineId, proposer.endLsn, TIMEOUT_MS, signal);
 }
 
-function encodeSeal(state: Basebackup, prepared: readonly TwoPhaseState[]): Buffer {
+function encodeSeal(timelineId: string, state: Basebackup, prepared: readonly TwoPhaseState[]): Buffer {
   const controlFile = decodeControlFile(state.controlFile);
   const { version, systemId } = controlFile;
   const parts: Buffer[] = [];
@@ -93,6 +98,15 @@ function encodeSeal(state: Basebackup, prepared: readonly TwoPhaseState[]): Buff
     // Encodes xl_standby_locks: a count, then the xid, database and relation of each lock.
     const words = [exclusiveLocks.length, ...exclusiveLocks.flatMap(({ db, relation }) => [xid, db, relation])];
     add({ rmid: RM_STANDBY, info: XLOG_STANDBY_LOCK, xid: 0, mainData: Buffer.from(Uint32Array.from(words).buffer) });
+  }
+  const unlogged = savedUnloggedOf(state, { timelineId, isRequired: false });
+  if (unlogged !== undefined) {
+    const listAt = (lsn: Lsn) => {
+      const mainData = encodeFileMessage(encodeSavedUnlogged(timelineId, lsn, unlogged));
+      return { rmid: RM_LOGICALMSG, info: XLOG_LOGICAL_MESSAGE, xid: 0, mainData };
+    };
+    // The list contains the LSN at which its own record ends.
+    add(listAt(encodeRecordAt({ ...listAt(0), ...end, version, systemId }).endLsn));
   }
   return Buffer.concat(parts);
 }

@@ -4,8 +4,10 @@
  */
 import assert from 'node:assert/strict';
 import { rmSync } from 'node:fs';
+import { readFile } from 'node:fs/promises';
 import { dirname } from 'node:path';
 import { after, before, describe, test } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import { slow } from '../../extent.ts';
 import { isAlive, kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
@@ -118,6 +120,29 @@ describe('sequences, free space maps and statistics survive compute restarts', (
     await startFromNothing();
     await keepsOver(startFromNothing, fill(2, 300));
     assert.match(await platform.psql(contents), /^300\|\w+\n1\n300\n300$/);
+  });
+
+  test('unlogged rows survive a replica that starts beside prepared DDL, and a stop during a wake', async () => {
+    await platform.psql('CREATE UNLOGGED TABLE carts AS SELECT 7 AS n; CREATE TABLE locked ()');
+    await platform.psql(`BEGIN; ALTER TABLE locked ADD n int; PREPARE TRANSACTION 'later'`);
+    await suspend();
+    const { id } = await platform.cliJson<{ id: string }>(['endpoints', 'create', 'main', '--read-only']);
+    await platform.psql('SELECT 1', await connectionStringOf(id));
+    await platform.cli(['endpoints', 'suspend', id]);
+    assert.equal(await platform.psql('TABLE carts'), '7');
+
+    const lockFile = `${platform.postmasters().find(({ dataDir }) => dataDir.includes(endpointId))!.dataDir}/postmaster.pid`;
+    await suspend();
+    const waking = platform.psql('SELECT 1').catch(() => {});
+    // On a busy machine, the stop may come only after the wake.
+    let isOver = false;
+    void waking.then(() => (isOver = true));
+    while (!isOver && !(await readFile(lockFile, 'utf8').catch(() => '')).includes('ready')) await sleep(1);
+    await platform.stop();
+    await waking;
+    await platform.start();
+    assert.equal(await platform.psql('TABLE carts'), '7');
+    await platform.psql(`ROLLBACK PREPARED 'later'`);
   });
 
   async function connectionStringOf(branch: string): Promise<string> {
