@@ -28,12 +28,15 @@ export const DEFAULT_SHIFT_DAYS = 180;
 /**
  * Selects the results of the masks. A refresh finds a row by masking its old key again, so a branch keeps its version
  * until its next full copy. Version 2 ignores letter case, and keeps dates and documents inside JSON strings valid.
- * Version 3 reads every notation of YAML's integers. Version 4 gives telephone numbers an unassigned country code.
+ * Version 3 reads every notation of YAML's integers. Version 4 gives telephone numbers an unassigned country code, and
+ * masks each e-mail address of a list.
  */
 export type MaskVersion = 1 | 2 | 3 | 4;
 export const NEWEST_MASK_VERSION: MaskVersion = 4;
 /** The first version whose rule `phone` cannot produce a stranger's number. */
 export const UNASSIGNED_PHONES: MaskVersion = 4;
+/** The first version whose rule `email` keeps a list of addresses a list. */
+export const ADDRESS_LISTS: MaskVersion = 4;
 
 /** A rule that states its result also applies to the values of the reference, unless it has `keepsSeeds`. */
 interface SeedChoice {

@@ -2,19 +2,32 @@
  * Drafts the rules that a merge request can propose: those of the columns that a branch has added. The result depends
  * only on which columns the masked branches have and hide, and shows nothing of their rules.
  */
-import type { InspectedColumn } from '../../api/masker/masker.ts';
+import type { InspectedColumn, InspectedTable } from '../../api/masker/masker.ts';
 import { subjectOf } from '../../api/v2/masks/problems.ts';
 import { ancestorsOf } from '../access/lineage.ts';
 import { flatRules, queuedRules } from '../merge/request-records.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { type DraftedTables, inspect, NO_RULES } from './inspection.ts';
 import { maskedBranches, type MaskParts, type SourceState, storedReview, storedRules } from './mask-records.ts';
+import { markRenamed } from './renamed-columns.ts';
 
-/** Leaves out the columns that have a rule, need none, or are in the source of the masked branch already. */
-export async function onlyNewColumns(parts: MaskParts, state: SourceState, drafted: DraftedTables) {
+/** Compares a draft with the masked branches that it concerns. With `isProposal`, only the new columns remain. */
+export async function fitToMasks(parts: MaskParts, state: SourceState, drafted: DraftedTables, isProposal: boolean) {
   const { metadata } = parts.context;
   const ids = masksOf(metadata, state.source);
   if (ids.length === 0) return drafted;
+  const { tables, reviewedTables } = await inspect(parts, state);
+  const earlier = ids.flatMap((id) => storedReview(metadata, id)?.tables ?? []);
+  return markRenamed(isProposal ? onlyNewColumns(metadata, ids, drafted, tables) : drafted, earlier, reviewedTables);
+}
+
+/** Leaves out the columns that have a rule, need none, or are in the source of the masked branch already. */
+function onlyNewColumns(
+  metadata: Metadata,
+  ids: readonly string[],
+  drafted: DraftedTables,
+  tables: readonly InspectedTable[],
+): DraftedTables {
   const ruled = ids.flatMap((id) => [
     ...flatRules(storedRules(metadata, id) ?? NO_RULES),
     ...queuedRules(metadata, id),
@@ -30,7 +43,7 @@ export async function onlyNewColumns(parts: MaskParts, state: SourceState, draft
     }
   }
   const inspected = new Map<string, InspectedColumn>();
-  for (const { database, schema, name: table, columns } of (await inspect(parts, state)).tables) {
+  for (const { database, schema, name: table, columns } of tables) {
     for (const each of columns) inspected.set(subjectOf({ database, schema, table, column: each.name }), each);
   }
   /** Returns whether the old key at the end of a column's foreign keys is hidden, if there is such a key. */

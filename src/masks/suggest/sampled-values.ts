@@ -2,6 +2,7 @@
 import { isIP } from 'node:net';
 import type { PlausibleKind } from '../../api/masks/rules.ts';
 import { SENSITIVE_VALUE, wordsOf } from '../core/column-names.ts';
+import { isAddressList } from '../values/scalar-mask.ts';
 
 /** The share of a sample that must have a format for the column to count as having it. */
 const SHARE_MIN = 0.8;
@@ -10,7 +11,7 @@ const PERSONAL_PART = /[\w.+-]@[\w-]{1,63}\.[a-z]{2}|\+\d[\d ()-]{7,18}\d|\b\d{3
 const RECENT_YEAR = 2005;
 
 const FORMATS: readonly (readonly [PlausibleKind, (value: string) => boolean])[] = [
-  ['email', (value) => /^[^\s@{["]{1,64}@[^\s@]{1,255}$/.test(value)],
+  ['email', (value) => /^[^\s@{["]{1,64}@[^\s@]{1,255}$/.test(value) || isAddressList(value)],
   ['ip', (value) => isIP(value) !== 0],
   ['url', (value) => /^https?:\/\/\S+$/.test(value)],
   ['phone', (value) => /^\+\d[\d ().-]{6,20}$/.test(value)],

@@ -31,6 +31,7 @@ function compare(rule: ComputedRule, shape: ValueShape, values: readonly string[
 test('the shortcuts of text masks give the same results in every kind of column', () => {
   const values = [
     ...texts('abcxyz019.@ ', 30, 40),
+    ...['a@b.test,c@d.test', 'a@b.test; c@d.test'],
     ...texts('aAzZ09 -~', 20, 40),
     ...texts('+(0 0123)-', 20, 150),
     ...['z'.repeat(17), 'z'.repeat(18), 'x'.repeat(VALUE_BYTES_MAX), 'a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11'],

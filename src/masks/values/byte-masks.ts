@@ -20,6 +20,7 @@ export const VALUE_BYTES_MAX = 128;
 export const DECLINED = -1;
 
 const [SPACE, PARENTHESIS, PLUS, HYPHEN, ZERO, CAPITAL_A, CAPITAL_C] = [0x20, 0x28, 0x2b, 0x2d, 0x30, 0x41, 0x43];
+const [COMMA, SEMICOLON] = [0x2c, 0x3b];
 /** Up to these lengths, `permuteSymbols` never needs the value as a text. */
 const [PERMUTED_LENGTH_MAX, DIGITS_MAX] = [17, 24];
 const PHONE_DIGITS_MIN = 6;
@@ -101,13 +102,16 @@ function isAbove(digits: Uint8Array, start: number, limit: string): boolean {
   return false;
 }
 
-/** Declines a value whose mask would be cut, would get the value's capitals, or may spell the value itself. */
+/** Declines a list, and a value whose mask would be cut, would get the value's capitals, or may spell the value. */
 function wordsMask(kind: keyof typeof WORDS, key: Key, { isUnique, lengthMax }: ValueShape): ByteMask {
   const [hash, wordsOf, isHandle] = [new Int32Array(4), WORDS[kind], kind === 'email' || kind === 'username'];
   const [separator, ending] = [isHandle ? '' : ' ', kind === 'email' ? MAIL_DOMAIN : ''];
   const room = lengthMax ?? VALUE_BYTES_MAX;
   return (input, start, end, output, at) => {
-    if (isHandle) for (let i = start; i < end; i++) if (FIRST_OF_CLASS[input[i]!] === CAPITAL_A) return DECLINED;
+    for (let i = start; isHandle && i < end; i++) {
+      const code = input[i]!;
+      if (FIRST_OF_CLASS[code] === CAPITAL_A || code === COMMA || code === SEMICOLON) return DECLINED;
+    }
     hashBytes(key, input, start, end, hash);
     let to = at;
     for (const word of wordsOf(hash[0]!, hash[1]!)) to = put(word, output, to);

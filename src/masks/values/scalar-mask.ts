@@ -1,5 +1,11 @@
 /** The masks of single values: what a rule does to a cell, an element of an array, or a string in a document. */
-import { type MaskVersion, type PlausibleKind, UNASSIGNED_PHONES, type ValueRule } from '../../api/masks/rules.ts';
+import {
+  ADDRESS_LISTS,
+  type MaskVersion,
+  type PlausibleKind,
+  UNASSIGNED_PHONES,
+  type ValueRule,
+} from '../../api/masks/rules.ts';
 import { dateShift, maskBytes, maskFloat, maskMoney, maskNumber, maskText, maskUuid } from './formats.ts';
 import { withinLimits } from './date-limits.ts';
 import { keyFor } from './keyed-hash.ts';
@@ -55,6 +61,12 @@ export function unpadded({ baseType }: ValueShape, mask: ValueMask): ValueMask {
   };
 }
 
+/** Returns true if a text consists of e-mail addresses with commas or semicolons between them. */
+export function isAddressList(text: string): boolean {
+  if (!/[,;]/.test(text) || !text.includes('@')) return false;
+  return text.split(/[,;]/).every((part) => /^([^\s@{["]+@[^\s@]+)?$/.test(part.trim()));
+}
+
 export function textMask(kind: PlausibleKind | 'hash', shape: ValueShape, secret: string): ValueMask {
   const { isUnique, isCaseInsensitive, maskVersion = 1 } = shape;
   const key = keyFor(secret, kind);
@@ -74,10 +86,15 @@ export function textMask(kind: PlausibleKind | 'hash', shape: ValueShape, secret
     };
   }
   if (kind === 'email' || kind === 'username' || kind === 'ip') {
-    return (text) => {
+    const maskOne: ValueMask = (text) => {
       const masked = mask(text.toLowerCase());
       const end = kind === 'email' ? masked.indexOf('@') : masked.length;
       return inCaseOf(key, text, masked.slice(0, end)) + masked.slice(end);
+    };
+    if (kind !== 'email' || maskVersion < ADDRESS_LISTS) return maskOne;
+    return (text) => {
+      const list = isAddressList(text) ? text.replace(/[^\s,;]+/g, maskOne) : undefined;
+      return list !== undefined && list.length <= room ? list : maskOne(text);
     };
   }
   // A name in a case-insensitive column gets the mask that its usual spelling has in other columns.

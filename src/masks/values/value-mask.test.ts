@@ -207,6 +207,15 @@ test('in version 2, a name in citext gets the mask of its usual spelling in text
   assert.deepEqual(["Émile O'Neil", "ÉMILE o'neil"].map(asCitext), [asText, asText]);
 });
 
+test('from version 4 on, a list of e-mail addresses stays a list if the column has room', () => {
+  const email = (shape = {}) => maskOf({ kind: 'email' }, { maskVersion: 4, ...shape });
+  const [ann, bob] = ['Ann@shop.test', 'bob@shop.test'].map(email());
+  const list = 'Ann@shop.test, bob@shop.test;Ann@shop.test,';
+  assert.equal(email()(list), `${ann}, ${bob};${ann},`);
+  const singles = [email({ lengthMax: 60 })(list), email({ maskVersion: 3 })(list), email()('Doe, Jo <jo@shop.test>')];
+  for (const single of singles) assert.match(single, /^[\w.]+@example\.com$/);
+});
+
 test('from version 4 on, phone numbers have an unassigned country code, and stay distinct where they must', () => {
   const phone = (shape = {}) => maskOf({ kind: 'phone' }, { ...shape, maskVersion: 4 });
   const examples = [

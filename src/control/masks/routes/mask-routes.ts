@@ -14,7 +14,7 @@ import { withPgSettings } from '../../endpoints/pg-settings.ts';
 import { doubtfulRules, markAccepted, requireSafe } from '../exposures.ts';
 import { draftTables, maskedTables, NO_RULES, previewOf, problemsOf, tryRules, withDecisions } from '../inspection.ts';
 import { headOfSource, maskedBranches, sourceOf, type SourceState, storedRules } from '../mask-records.ts';
-import { onlyNewColumns } from '../new-columns.ts';
+import { fitToMasks } from '../new-columns.ts';
 import { purgeDerived } from '../purge.ts';
 import { requireReference, rulesForDraft, rulesForTrial, rulesWithReference, withReference } from '../reference.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
@@ -64,11 +64,9 @@ export function registerMasks(api: ApiScope): void {
   serve('GET /projects/:project/branches/:branch/masks/suggestions', async (request) => {
     const state = await headOf(request.branch);
     // Other callers can only propose rules. They may not know the reference, which has no seeds for their columns.
-    if (!request.access.may('masks.manage', request.branch)) {
-      return withDecisions(await onlyNewColumns(control, state, await draftTables(control, state, NO_RULES)));
-    }
-    const rules = await rulesForDraft(control, request.access, state, request.query.reference);
-    return withDecisions(await draftTables(control, state, rules));
+    const isProposal = !request.access.may('masks.manage', request.branch);
+    const rules = isProposal ? NO_RULES : await rulesForDraft(control, request.access, state, request.query.reference);
+    return withDecisions(await fitToMasks(control, state, await draftTables(control, state, rules), isProposal));
   });
 }
 
