@@ -3,8 +3,7 @@
  * preserve it exactly. A crash must lose no more of it than in a plain Postgres.
  */
 import assert from 'node:assert/strict';
-import { rmSync } from 'node:fs';
-import { readFile } from 'node:fs/promises';
+import { readFileSync, rmSync } from 'node:fs';
 import { dirname } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -131,14 +130,24 @@ describe('sequences, free space maps and statistics survive compute restarts', (
     await platform.cli(['endpoints', 'suspend', id]);
     assert.equal(await platform.psql('TABLE carts'), '7');
 
-    const lockFile = `${platform.postmasters().find(({ dataDir }) => dataDir.includes(endpointId))!.dataDir}/postmaster.pid`;
-    await suspend();
+    await startFromNothing();
+    let isAwake = false;
     const waking = platform.psql('SELECT 1').catch(() => {});
-    // On a busy machine, the stop may come only after the wake.
-    let isOver = false;
-    void waking.then(() => (isOver = true));
-    while (!isOver && !(await readFile(lockFile, 'utf8').catch(() => '')).includes('ready')) await sleep(1);
-    await platform.stop();
+    void waking.then(() => (isAwake = true));
+    // The wake waits for a checkpoint. On a busy machine, it can finish before the checkpointer is paused.
+    const find = () => platform.descendants().find(({ command }) => command.includes('checkpointer'));
+    let checkpointer = find();
+    for (; checkpointer === undefined && !isAwake; checkpointer = find()) await sleep(1);
+    const { pid } = checkpointer ?? find()!;
+    process.kill(pid, 'SIGSTOP');
+    const lockFile = `${platform.postmasters()[0]!.dataDir}/postmaster.pid`;
+    const says = (status: string) => readFileSync(lockFile, 'utf8').includes(status);
+    await waitUntil(() => says('ready'), 'Postgres has started');
+    await sleep(300);
+    const stopped = platform.stop();
+    await waitUntil(() => !isAlive(pid) || says('stopping'), 'Postgres is stopping');
+    if (isAlive(pid)) process.kill(pid, 'SIGCONT');
+    await stopped;
     await waking;
     await platform.start();
     assert.equal(await platform.psql('TABLE carts'), '7');
