@@ -62,6 +62,10 @@ const REFUSED: Readonly<Record<string, string>> = {
 const NOT_TRUSTED =
   "It could access data outside the project. The platform's operator can allow it with " +
   '"strata extensions allow NAME" or --allow-extensions.';
+/** pg_cron is trusted, but its default database is `postgres`, in which owners cannot create anything. */
+const SCHEDULER_HINT =
+  'It needs the CREATE privilege on the database. Create it in one of your own databases, after ' +
+  '"strata endpoints update BRANCH cron.database_name=DATABASE".';
 /** The first versions that work without a superuser. Allowing an earlier one has no effect. */
 const FIRST_USABLE: ReadonlyMap<string, string> = new Map([['pg_repack', '1.5.2']]);
 
@@ -77,7 +81,7 @@ export function extensionsEnvironment(socketDir: string): Readonly<Record<string
     STRATA_EXTENSIONS: `:${TRUSTED.join(':')}:`,
     STRATA_ALLOWED_FILE: allowedFileOf(socketDir),
     STRATA_SETTINGS_QUERY: settingsGrantQuery(OWNER_GROUP),
-    STRATA_EXTENSION_REFUSALS: [...Object.entries(REFUSED), ['', NOT_TRUSTED]]
+    STRATA_EXTENSION_REFUSALS: [...Object.entries(REFUSED), ['pg_cron', SCHEDULER_HINT], ['', NOT_TRUSTED]]
       .map(([name, reason]) => `\n${name}=${reason}`)
       .join(''),
   };
