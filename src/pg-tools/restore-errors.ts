@@ -85,6 +85,9 @@ const VERSION_ADVICE = 'if the script is for a newer Postgres, choose that with 
 const VARIABLE_ADVICE = 'a psql variable has no value: set it to a constant with \\set';
 const FILE_ADVICE =
   'the script reads a file of its server: import the archive that it came with, or use \\copy in "strata psql"';
+const TRIGGER_ADVICE =
+  'only a superuser can switch those of foreign keys: write TRIGGER USER, ' +
+  'and skip the checks with "SET session_replication_role = replica"';
 const CAUSES_MAX = 3;
 const QUOTED_MAX = 60;
 /** Error messages are truncated to this length, because one can quote a whole value. */
@@ -121,6 +124,7 @@ function adviceOn({ sql, isFromPgDump }: RestoredStatement, error: Error): strin
   if (isFromPgDump && isMissingInFunction(error)) return `in function ${functionOf(error)}; ${PATH_ADVICE}`;
   if (error.code === SYNTAX_ERROR && error.message.endsWith(' ":"') && /[^:]:['"]?\w/.test(sql)) return VARIABLE_ADVICE;
   if (error.code === SYNTAX_ERROR && isFromPgDump && DEFINITION.test(sql)) return VERSION_ADVICE;
+  if (error.message.endsWith(' is a system trigger')) return TRIGGER_ADVICE;
   return /^COPY\b[^']*\bFROM\s+E?'/i.test(sql) ? FILE_ADVICE : undefined;
 }
 

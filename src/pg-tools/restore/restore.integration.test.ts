@@ -24,6 +24,8 @@ const OWNERS = `SELECT relnamespace::regnamespace::text, relname, relowner::regr
 const SCRIPTS: Readonly<Record<string, string>> = {
   Adminer: `-- Adminer 5 PostgreSQL dump\n\nCREATE DATABASE "My shop";\n\\connect "My shop";\n
     DROP TABLE IF EXISTS "item";;\nCREATE TABLE "public"."item" ("id" integer) WITH (oids = false);\n
+    CREATE FUNCTION "f" () RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.id = -NEW.id; RETURN NEW; END';;
+    DELIMITER ;;\n\nCREATE TRIGGER "t" BEFORE INSERT ON "item" FOR EACH ROW EXECUTE FUNCTION f();;\n\nDELIMITER ;\n
     INSERT INTO "item" ("id") VALUES\n(1),\t(2);\n\n-- 2026-01-01 10:00:00 UTC`,
   DBeaver: `-- DROP SCHEMA public;\nCREATE SCHEMA public AUTHORIZATION pg_database_owner;
     CREATE SCHEMA sales AUTHORIZATION app;\nCREATE TABLE sales.item (\n\tid serial4 NOT NULL\n);\n-- Permissions
@@ -128,6 +130,11 @@ describe('a script', { skip: noPsql }, () => {
       ],
       [`\\set AUTOCOMMIT off\n${TABLE} ROLLBACK;`, /rolls back an implicit transaction/],
       ["CREATE TABLE t (); COPY t FROM '/nowhere/1.dat';", /reads a file of its server/],
+      [
+        `CREATE TABLE t (id int PRIMARY KEY REFERENCES t); ALTER TABLE t OWNER TO app;
+          SET ROLE app; ALTER TABLE t DISABLE TRIGGER ALL;`,
+        /write TRIGGER USER/,
+      ],
       [`\\c shop\r${TABLE}`, /CR line endings/],
       [`\\c a\n${TABLE}\n\\c b\n${TABLE}`, /several databases \(a, b\)/],
     ] as const) {

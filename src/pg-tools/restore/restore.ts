@@ -44,11 +44,12 @@ type OnTable = (name: string, tableCount: number) => void;
 /**
  * Matches the dump statements that a restore skips. The target database already exists, so it is not dropped, and its
  * sessions are not ended for that. SET and RESET SESSION AUTHORIZATION need a superuser. A dump must not turn off the
- * lock timeout, because a prepared transaction can hold a lock forever.
+ * lock timeout, because a prepared transaction can hold a lock forever. Adminer writes MySQL's `DELIMITER ;;` around
+ * triggers, and psql continues after that syntax error.
  */
 const LEFT_OUT = new RegExp(
   String.raw`^(?:(?:CREATE|DROP)\s+DATABASE|SELECT\s+(?:pg_catalog\.)?pg_terminate_backend|` +
-    String.raw`(?:RE)?SET\s+SESSION\s+AUTHORIZATION|SET lock_timeout = 0)\b`,
+    String.raw`(?:RE)?SET\s+SESSION\s+AUTHORIZATION|SET lock_timeout = 0|DELIMITER$)\b`,
   'i',
 );
 const SETS_GRANTOR = new RegExp(`^SET SESSION AUTHORIZATION ${NAME}`);
