@@ -1,13 +1,13 @@
 /** Decides which variables of which env files `strata dev` sets, so that no usual source names another database. */
-import { existsSync, realpathSync } from 'node:fs';
-import { join, relative } from 'node:path';
+import { existsSync, realpathSync, statSync } from 'node:fs';
+import { dirname, join, relative } from 'node:path';
 import { withParametersOf } from '../../library/environment/connection-text.ts';
 import { expanded } from '../../library/environment/env-text.ts';
 import { packagesBelow, readEnvFile, readReplaced, TEST_FILES } from '../../library/environment/env-files.ts';
 import { KEEP, Redirection } from '../../library/environment/redirection.ts';
 import type { Variables } from '../../library/environment/variable-groups.ts';
 import { isWrittenValue, templateOf } from './env-file.ts';
-import { directoriesOf, isTracked, type Worktree } from './git.ts';
+import { directoriesOf, isIgnored, isTracked, type Worktree } from './git.ts';
 import { type DevSettings, SETTINGS_FILE } from './settings.ts';
 
 /** Frameworks read this file before all others. */
@@ -45,25 +45,35 @@ export async function findEnvFiles(worktree: Worktree, settings: DevSettings, pa
     }));
   // A package without its own settings belongs to this application.
   const packages = packagesBelow(directory, (each) => existsSync(join(each, SETTINGS_FILE)));
-  const usual = [
+  const candidates = [
     ...directories.slice(directories.indexOf(directory)).flatMap((folder) => filesIn(folder)),
     ...packages.flatMap((each) => filesIn(directory, relative(directory, each))),
-  ]
-    .filter(({ file }, at, all) => existsSync(file) && all.findIndex((each) => each.file === file) === at)
-    .filter(({ file }) => realpathSync.native(file) !== path)
-    .map((each) => ({ ...each, values: readEnvFile(each.file) }));
+  ].filter(({ file }, at, all) => all.findIndex((each) => each.file === file) === at);
   const template = await templateOf(worktree, path, variables);
+  /** The files that start as copies of another worktree's. Without theirs, tests would erase the development data. */
+  const copies = new Map<string, string>();
+  for (const { folder, name, file, isForTests } of template === path ? [] : candidates) {
+    const original = join(dirname(template), relative(dirname(path), realpathSync.native(directory)), name);
+    if (!isForTests || folder !== directory || existsSync(file) || original === template) continue;
+    const isFile = statSync(original, { throwIfNoEntry: false })?.isFile() === true;
+    if (isFile && (await isIgnored(worktree, relative(worktree.root, file)))) copies.set(name, original);
+  }
+  const usual = candidates
+    .filter(({ folder, name, file }) =>
+      existsSync(file) ? realpathSync.native(file) !== path : folder === directory && copies.has(name),
+    )
+    .map((each) => ({ ...each, values: readEnvFile(existsSync(each.file) ? each.file : copies.get(each.name)!) }));
   const present = readEnvFile(template);
   // The env file is the one that the application prefers, and the files beside it come before those of packages.
   const sources: Variables[] = [present, ...usual.filter((each) => !each.isForTests).map((each) => each.values), shell];
-  return { path, template, present, usual, sources, shell };
+  return { path, template, copies, present, usual, sources, shell };
 }
 
 /** `uri` is for the settings' variables, and `url` for all others. */
 export async function planEnvFiles(
   worktree: Worktree,
   { directory, variables }: DevSettings,
-  { path, present, usual, sources, shell }: EnvFiles,
+  { path, copies, present, usual, sources, shell }: EnvFiles,
   { uri, url }: { readonly uri: string; readonly url: string },
 ): Promise<EnvPlan> {
   const redirection = new Redirection(url, [...sources, ...readReplaced(directory)], variables);
@@ -83,7 +93,7 @@ export async function planEnvFiles(
   });
   const own = { ...redirection.of(present), ...toUri(variables, sources) };
   const tests = new Map<string, Variables>();
-  const others = new Map<string, Record<string, string>>();
+  const others = new Map<string, Record<string, string>>(copies.keys().map((name) => [name, {}]));
   const obstacles: string[] = [];
   /** The variables of tracked files that tests read, and that the env file overrides only in development. */
   const exposed: Record<string, string> = {};
@@ -110,7 +120,8 @@ export async function planEnvFiles(
     }
   }
   const testFile = join(directory, STRONGEST_TEST_FILE);
-  const ofTests = { ...readEnvFile(join(directory, '.env.test')), ...readEnvFile(testFile) };
+  const read = (name: string) => readEnvFile(copies.get(name) ?? join(directory, name));
+  const ofTests = { ...read('.env.test'), ...read(STRONGEST_TEST_FILE) };
   const missing = Object.entries(redirection.ofTests({ ...exposed, ...ofTests })).filter(
     ([name]) => name in exposed && !(name in ofTests),
   );

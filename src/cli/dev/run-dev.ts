@@ -152,12 +152,13 @@ async function switchDatabase(
   const { own, others, obstacles } = plan;
   // A program gets the variables in its environment, which it prefers to every file.
   if (obstacles.length > 0 && !options.runsProgram) throw new CliError(describeObstacles(obstacles));
-  const files = new Map([[path, own]]);
+  const files = new Map([[path, { values: own, template: found.template }]]);
   for (const [envFile, values] of others) {
-    files.set(await prepareEnvFile(worktree, { ...settings, envFile }, printError), values);
+    const other = await prepareEnvFile(worktree, { ...settings, envFile }, printError);
+    files.set(other, { values, template: found.copies.get(envFile) ?? other });
   }
   const isChanged = [...files]
-    .map(([each, values]) => updateEnvFile(worktree, each, values, printError, each === path ? found.template : each))
+    .map(([each, { values, template }]) => updateEnvFile(worktree, each, values, printError, template))
     .includes(true);
   // The hook can run in several directories.
   const file = relative(options.fromHook ? worktree.root : directory, path);

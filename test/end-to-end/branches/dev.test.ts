@@ -144,10 +144,13 @@ describe('strata dev', { skip: noGit }, () => {
     const seen =
       "SELECT concat_ws(' ', current_database(), current_setting('work_mem'), current_setting('application_name'))";
     assert.equal(await platform.psql(seen, ivo.url()), 'shop 5MB app');
+    ivo.write('.git/info/exclude', '.env*\n');
+    ivo.write('.env.test', 'DATABASE_URL=postgresql://localhost/shop_test\n');
     await ivo.git('worktree', 'add', '--force', '../second', 'main');
     ivo.directory = join(ivo.home, 'second');
-    await dev(ivo);
-    assert.equal(ivo.read('.env'), ivo.read('../my shop/.env'));
+    const ofTests = await ivo.strata('dev', '--mode', 'test', '--', 'printenv', 'DATABASE_URL');
+    assert.equal(ofTests.stdout.trim(), 'postgresql://localhost/shop_test');
+    for (const name of ['.env', '.env.test']) assert.equal(ivo.read(name), ivo.read(`../my shop/${name}`));
     ivo.write('.env', 'DATABASE_URL=postgresql://localhost/unknown\n');
     await assert.rejects(ivo.strata('dev'), /has no database "unknown", but .*: name one in --database/);
     await dev(ivo, '--database', 'other');
