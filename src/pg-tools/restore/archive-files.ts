@@ -132,11 +132,8 @@ export async function* decompressed(
   pipeline(counted(), decompressor, () => {});
   try {
     for await (const chunk of decompressor) yield chunk as Buffer;
-    // Node's decompressor silently stops after the first zstd frame. Fail if input is left, because that data would be
-    // lost.
-    if (isZstd && decompressor.bytesWritten < readBytes) {
-      throw new CliError('the dump has several zstd frames, which is not supported: decompress it first with unzstd');
-    }
+    // Node's decompressor silently stops at bytes that begin no frame.
+    if (isZstd && decompressor.bytesWritten < readBytes) throw new Error('a zstd frame is followed by other data');
   } catch (error) {
     if (error instanceof CliError) throw error;
     // Accept empty input, because pg_dump writes no zstd frame for an empty large object.

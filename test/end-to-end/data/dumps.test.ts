@@ -292,9 +292,12 @@ describe('a restored dump equals its source database, or the restore fails', () 
       await assert.rejects(restoreFile('edited.sql'), reason);
     }
     await assert.rejects(restoreFile('data.sql'), /does not exist; the dump has only data/);
-    const frame = zstdCompressSync(readFileSync(file('small.sql')));
-    writeFileSync(file('two.zst'), Buffer.concat([frame, frame]));
-    await assert.rejects(restoreFile('two.zst'), /several zstd frames/);
+    const script = readFileSync(file('small.sql'));
+    const frames = [script.subarray(0, 1000), script.subarray(1000)].map((part) => zstdCompressSync(part));
+    writeFileSync(file('two.zst'), Buffer.concat(frames));
+    await restoreFile('two.zst');
+    writeFileSync(file('more.zst'), Buffer.concat([...frames, script]));
+    await assert.rejects(restoreFile('more.zst'), /followed by other data/);
   });
 
   test('a truncated, empty or multi-database dump is rejected with the reason', async () => {

@@ -11,7 +11,7 @@ import type { ProjectList } from '../../../src/api/v2/projects.ts';
 import type { ShardList } from '../../../src/api/v2/shards.ts';
 import type { SnapshotCreated, SnapshotRestored } from '../../../src/api/v2/snapshots.ts';
 import { rounds, scaled, slow } from '../../extent.ts';
-import { TestPlatform } from '../../harness/platform.ts';
+import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 const TENANTS = Array.from({ length: 12 }, (_, index) => index + 1);
 
@@ -125,10 +125,11 @@ test('time travel and a row diff cover all shards', async () => {
 test('a branch has each reference table write and each DDL on all shards or on none', scaled(), async () => {
   const client = await platform.connect(mainUri);
   let isDone = false;
+  let write = 1;
   const writing = (async () => {
-    for (let round = 1; !isDone; round++) {
+    for (; !isDone; write++) {
       await client.query('UPDATE plans SET price = price + 1');
-      if (round % 4 === 0) await client.query(`COMMENT ON TABLE orders IS '${round}'`);
+      if (write % 4 === 0) await client.query(`COMMENT ON TABLE orders IS '${write}'`);
     }
   })();
   const ids: string[] = [];
@@ -136,6 +137,8 @@ test('a branch has each reference table write and each DDL on all shards or on n
     for (let round = 0; round < rounds(1, 10); round++) {
       await sleep(100 + Math.random() * 100);
       ids.push(await createBranch());
+      const copied = write;
+      await waitUntil(() => write > copied + 2, 'the writes go on');
       // Create a branch in the middle of a two-phase commit. At the time of the home shard's last commit, the other
       // shard had only prepared that transaction.
       const point = await api<HistoryPoint>('GET', `${project}/branches/${mainId}/point`);
