@@ -14,6 +14,7 @@ import { createHash } from 'node:crypto';
 import {
   accessSync,
   chownSync,
+  chmodSync,
   constants,
   cpSync,
   existsSync,
@@ -298,6 +299,8 @@ function copyFor(user: UnixUser, source: string, copy: string): void {
     return true;
   };
   cpSync(source, copy, { recursive: true, verbatimSymlinks: true, filter: noteLink });
+  // The mode of this directory may be what keeps the user from the build.
+  chmodSync(copy, 0o755);
   for (const [link, target] of targets) {
     const isUsable = existsSync(link) && (contains(realPathOf(copy), realPathOf(link)) || isReachableBy(user, target));
     if (isUsable || !existsSync(target) || contains(target, source)) continue;
