@@ -192,6 +192,7 @@ describe('the Helm chart works with GitOps tools, OpenShift, quotas and Promethe
       ['StrataOverloaded', `strata_event_loop_delay_seconds_sum${own}`, '0+1x30', '0+30x30'],
       ['StrataWakesRejected', `strata_pod_wakes_rejected_total${own}`, '5x30', '0+1x30'],
       ['StrataDrillFailing', `strata_drill_failing${own}`, '0x30', '1x30'],
+      ['StrataWritesAfterCutover', `strata_follow_late_writes${own}`, '0x30', '1x30'],
       ['StrataBucketBackupFailing', `strata_backup_failing${own}`, '0x30', '1x30'],
       ['StrataBackupFailing', `kube_cronjob_status_last_successful_time${job}`, '200x30', '50x30'],
     ] as const;

@@ -35,23 +35,29 @@ test('a quorum of a joint configuration is a majority of both sets', () => {
 
 test('the quorums of consecutive configurations intersect', () => {
   fc.assert(
-    fc.property(sets, sets, fc.boolean(), fc.iterator(fc.boolean()), (before, after, isDone, coin) => {
-      const from: Configuration = { version: 1, members: before };
-      const joint = jointConfiguration(from, after);
-      const to = isDone ? finalConfiguration(joint) : abandonedConfiguration(joint);
-      const some = new Set(nodesOf(joint).filter(() => coin.next().value));
-      // Any quorum of a configuration must share a node with any quorum of the next configuration. Check this with a
-      // random set of nodes, `some`: if it is a quorum of the first, the remaining nodes must not be a quorum of the
-      // second.
-      for (const [one, other] of [
-        [from, joint],
-        [joint, to],
-      ] as const) {
-        const isOne = isQuorum(one, (nodeId) => some.has(nodeId));
-        const isOther = isQuorum(other, (nodeId) => !some.has(nodeId));
-        assert(!(isOne && isOther));
-      }
-    }),
+    fc.property(
+      sets,
+      sets,
+      fc.boolean(),
+      fc.iterator(fc.boolean(), { minLength: Infinity }),
+      (before, after, isDone, coin) => {
+        const from: Configuration = { version: 1, members: before };
+        const joint = jointConfiguration(from, after);
+        const to = isDone ? finalConfiguration(joint) : abandonedConfiguration(joint);
+        const some = new Set(nodesOf(joint).filter(() => coin.next().value));
+        // Any quorum of a configuration must share a node with any quorum of the next configuration. Check this with a
+        // random set of nodes, `some`: if it is a quorum of the first, the remaining nodes must not be a quorum of the
+        // second.
+        for (const [one, other] of [
+          [from, joint],
+          [joint, to],
+        ] as const) {
+          const isOne = isQuorum(one, (nodeId) => some.has(nodeId));
+          const isOther = isQuorum(other, (nodeId) => !some.has(nodeId));
+          assert(!(isOne && isOther));
+        }
+      },
+    ),
   );
 });
 

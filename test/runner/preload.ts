@@ -38,11 +38,15 @@ function reportCpuTime(isOfEachTest: boolean): void {
 /** Makes fast-check use the seed of the run. fast-check is loaded only on demand, because most files do not use it. */
 function seedPropertyTests(): void {
   const seeded = new URL('seeded-fast-check.ts', import.meta.url).href;
+  // test/node_modules has an older fast-check, on which Prisma depends.
+  const parentURL = new URL('../../package.json', import.meta.url).href;
   registerHooks({
-    resolve: (specifier, context, next) =>
-      specifier === 'fast-check' && context.parentURL !== seeded
-        ? { url: seeded, shortCircuit: true }
-        : next(specifier, context),
+    resolve(specifier, context, next) {
+      if (specifier !== 'fast-check' || context.parentURL?.includes('/node_modules/')) return next(specifier, context);
+      return context.parentURL === seeded
+        ? next(specifier, { ...context, parentURL })
+        : { url: seeded, shortCircuit: true };
+    },
   });
 }
 

@@ -89,7 +89,7 @@ test("a report blames the error that aborted a transaction, and not the tool's c
       number: at + 1,
       error: { code, message: '' },
     }));
-    return rehearsalMarkdown({ ...report, exit_code: 1, statements }).match(/(?<=^- Statement )\d+/gm);
+    return rehearsalMarkdown({ ...report, exit_code: 1, statements }).match(/(?<=^- Statement )\d+(?= failed)/gm);
   };
   assert.deepEqual(blamed('23505', '25P02', '3B001'), ['1']);
   assert.deepEqual(blamed('42P01', '23505', '25P02'), ['2', '1']);

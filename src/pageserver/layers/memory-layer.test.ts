@@ -34,7 +34,7 @@ test('an in-memory layer finds every stored value by key and LSN, unless it was 
     { maxLength: 300 },
   );
   fc.assert(
-    fc.property(operations, fc.iterator(keys), (all, others) => {
+    fc.property(operations, fc.iterator(keys, { minLength: Infinity }), (all, others) => {
       const layer = new MemoryLayer(100, 0);
       let model: Put[] = [];
       let lsn = 100;
