@@ -50,7 +50,6 @@ test('the report shows a file in which no test has run as skipped, and counts su
     output,
     /- skipped sample.mjs \(slow\)[^]*whole suites skipped: 1\nFiles: 0 passed, 0 failed, 1 skipped/,
   );
-  assert.match(await reportOn(t, ''), /- skipped sample.mjs \(it has no tests\)[^]*Tests: 0 passed/);
 });
 
 test('the report has every result of a process that exits while the runner is busy', async (t) => {
@@ -72,11 +71,17 @@ for (const [kind, code, expected] of [
   ['a failed test', `describe('s', () => test('a', () => { console.log('clue'); throw Error('why') }))`, /why[^]*clue/],
   ['a failed hook', `describe('s', () => { test('a'); after(() => { throw Error('why') }) })`, /why/],
   ['a file that does not load', `throw Error('why')`, /why/],
+  ['a file without tests', '', /has reported no test/],
+  [
+    'an early exit with status 0',
+    `test('a'); test('b', () => new Promise(() => setTimeout(() => process.exit(0), 50)))`,
+    /before the end of its tests|has reported no test/,
+  ],
   ['a killed process', `test('a'); setTimeout(() => process.kill(process.pid, 'SIGKILL'), 50)`, /SIGKILL/],
 ] as const) {
   test(`the test report counts ${kind} as a failure, and shows its cause`, async (t) => {
     const output = await reportOn(t, code);
     assert.match(output, expected);
-    assert.match(output, /✖ sample.mjs \([^]*Failed:\n {2}sample.mjs: .*\n {4}\S[^]*\d+ passed, 1 failed/);
+    assert.match(output, /✖ sample.mjs \([^]*Failed:\n {2}sample.mjs(: .*)?\n {4}\S[^]*\d+ passed, 1 failed/);
   });
 }

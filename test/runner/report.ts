@@ -55,6 +55,7 @@ export class Report {
     const jobName = isBatch ? basename(job.file, '.mjs') : nameOf(job);
     const output: string[] = [];
     let hasFailed = false;
+    let hasEnded = false;
     let cpuSeconds = 0;
     let testLine: number | undefined;
     const tallies = new Map<string, Tally>();
@@ -70,6 +71,7 @@ export class Report {
         else if (testLine !== undefined)
           output[testLine] += ` (${data.message.slice(CPU_PREFIX.test.length)} s of CPU)`;
       }
+      if (type === 'test:summary' && data.file !== undefined) hasEnded = true;
       if (type !== 'test:pass' && type !== 'test:fail') continue;
       const { name, details, skip } = data;
       const seconds = details.duration_ms / 1000;
@@ -108,6 +110,17 @@ export class Report {
       hasFailed = true;
       this.#fail(jobName, new Error(`no test with "${job.only}" in its name has run`));
     }
+    // In the slow run, a skipped suite that has only some slow tests reports nothing.
+    const empty = [...tallies].find(([, each]) => each.passedCount + each.skipReasons.length === 0 && !job.isSlow);
+    if (empty !== undefined && !hasFailed) {
+      hasFailed = true;
+      this.#fail(empty[0], new Error('the file has reported no test'));
+    }
+    // node:test counts a file as passed if its process exits with status 0 before the last test.
+    if (!hasEnded && !hasFailed) {
+      hasFailed = true;
+      this.#fail(jobName, new Error('the process has exited before the end of its tests'));
+    }
     const seconds = (performance.now() - startMs) / 1000;
     this.#cpuSeconds += cpuSeconds;
     if (job.major === undefined && !job.only && !isBatch) this.seconds.set(job.file, seconds);
@@ -122,7 +135,7 @@ export class Report {
     const times = `${seconds.toFixed(0)} s, ${cpuSeconds.toFixed(0)} s of CPU`;
     const note =
       outcome === 'skipped'
-        ? (skipReasons[0] ?? 'it has no tests')
+        ? (skipReasons[0] ?? 'it has no slow tests')
         : `${times}${skippedCount > 0 ? `, ${skippedCount} skipped` : ''}`;
     const position = `${++this.#endedCount}`.padStart(`${this.#jobCount}`.length);
     console.log(`[${position}/${this.#jobCount}] ${formatClock()} ${MARKS[outcome]} ${jobName} (${note})`);
