@@ -1,6 +1,7 @@
 /**
  * Divides the tests between the default suite and `npm run test:slow`. The slow run passes `--test-only` to Node, so it
- * runs only the tests that have the options of `slow` or `scaled`.
+ * runs only the tests that have the options of `slow` or `scaled`. If both a suite and one of its tests have them, Node
+ * omits the suite's other tests: give that test `{ skip: slow().skip }` instead.
  */
 import type { TestOptions } from 'node:test';
 

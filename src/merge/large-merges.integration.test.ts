@@ -173,7 +173,7 @@ test('the search for conflicts stops at its limit, and preferring a side resolve
 /** More than any statement may return, and less than the wide rows of each table below. */
 const RESPONSE_BYTES = isSlowRun ? 30_000_000 : 6_000_000;
 
-test('wide rows are read a few at a time, whatever their type, and wherever they are wide', async () => {
+test('wide rows are read a few at a time, whatever their type, and wherever they are wide', scaled(), async () => {
   const series = `FROM generate_series(1, ${isSlowRun ? 200 : 40}) AS i`;
   await prepare({
     base: `CREATE TABLE files (id int PRIMARY KEY, body bytea); CREATE TABLE docs (id text PRIMARY KEY, body jsonb);

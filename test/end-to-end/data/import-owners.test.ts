@@ -66,6 +66,7 @@ before(async () => (platform = await TestPlatform.start({ args: ['--pg-version',
 after(() => platform?.destroy());
 
 for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
+  const upgrade = { skip: slow(version === 19).skip };
   describe(`importing a Postgres ${version} data directory preserves owners and grants`, scaled(), () => {
     let imported: { project_id: string; connection_uri: string; notes: string[] };
     const rolledBack = (sql: string, uri = imported.connection_uri) => platform.psql(`BEGIN; ${sql}; ROLLBACK`, uri);
@@ -133,7 +134,7 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       assert.equal(await rolledBack(`SELECT pg_has_role('limited', 'strata_owner', 'USAGE')`), 'f');
     });
 
-    test('imported owners and grants survive an upgrade', slow(version === 19), async () => {
+    test('imported owners and grants survive an upgrade', upgrade, async () => {
       const uri = await createBranch('next', '--pg-version', '18');
       await assertNothingIsLeft(uri);
       await assertOwnerRevokes(uri);
@@ -153,7 +154,7 @@ for (const version of [15, 17, 19].filter((each) => testsVersion(each, 17))) {
       assert.equal(await rolledBack(prepare + reassign), 't|f|t\ndialect\njargon\nf');
     });
 
-    test('imported objects survive an upgrade by dump and restore', slow(version === 19), async () => {
+    test('imported objects survive an upgrade by dump and restore', upgrade, async () => {
       const uri = await createBranch('dumped', '--pg-version', '18', '--upgrade-method', 'dump');
       await assertNothingIsLeft(uri);
       await assertOwnerRevokes(uri);

@@ -5,6 +5,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Client } from 'pg';
+import { scaled } from '../../../../test/extent.ts';
 import { testsVersion, VanillaPostgres } from '../../../../test/harness/vanilla.ts';
 import type { TableLock } from '../../../api/v2/rehearsal/recordings.ts';
 import { PG_VERSIONS } from '../../../postgres/version.ts';
@@ -156,7 +157,8 @@ async function checkCase(original: Client, twin: Client, at: number): Promise<vo
 }
 
 for (const version of PG_VERSIONS.filter((each) => testsVersion(each, 18))) {
-  test(`an alternative has the result of its original without blocking, or is omitted, on ${version}`, async (t) => {
+  const name = `an alternative has the result of its original without blocking, or is omitted, on ${version}`;
+  test(name, scaled(), async (t) => {
     await using postgres = new VanillaPostgres(version);
     await postgres.initdb();
     await postgres.start({ fsync: 'off', autovacuum: 'off', jit: 'off' });
