@@ -1,6 +1,6 @@
 /**
- * The quick suite, which `npm test` runs: the unit tests, and one end-to-end test for each feature that the README
- * lists. They need only what the README requires. A file in which no test runs fails the suite.
+ * The quick suite, which `npm test` runs: the unit tests, and end-to-end tests of the main features on one machine.
+ * They need only what the README requires. A file in which no test runs fails the suite.
  */
 import type { Job } from './plan.ts';
 import { tierOf } from './tiers.ts';
