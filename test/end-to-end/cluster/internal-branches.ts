@@ -68,7 +68,9 @@ export class InternalBranches {
 
   async #createTemporary(): Promise<void> {
     const lsn = await this.#select("'0/0'::pg_lsn + max(ancestor_lsn) FILTER (WHERE name = 'shop')");
-    await this.#cluster.sql(await this.#cli(`connection-string main --at ${lsn}`), 'SELECT 1');
+    const uri = await this.#cli(`connection-string main --at ${lsn}`);
+    // A proxy of the earlier release does not know this suffix of the user name.
+    await this.#cluster.sql(uri.replace('.strata-past', ''), 'SELECT 1');
   }
 
   async #cli(command: string): Promise<string> {
