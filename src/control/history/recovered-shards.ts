@@ -6,6 +6,7 @@
  */
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
+import { type MergeRecord, startedMerges } from '../branches/merge-records.ts';
 import { formatTimestampUs } from '../core/timestamps.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { Settings } from '../metadata/settings.ts';
@@ -15,6 +16,8 @@ import { restoreBranch } from './restores.ts';
 export interface UnalignedBranch {
   readonly branchId: string;
   readonly completeAtMs: number;
+  /** True if the disaster interrupted a merge that had begun to commit. */
+  readonly isMerging?: boolean;
   /** The endpoints that the recovery has disabled. */
   readonly endpointIds: readonly string[];
 }
@@ -45,16 +48,19 @@ export async function alignRecoveredShards(parts: BranchParts): Promise<void> {
   );
 }
 
-async function alignBranch(parts: BranchParts, { branchId, completeAtMs, endpointIds }: UnalignedBranch) {
+async function alignBranch(parts: BranchParts, { branchId, completeAtMs, isMerging, endpointIds }: UnalignedBranch) {
   const { context, branches, endpoints } = parts;
   const { metadata } = context;
   const home = branches.find(branchId);
   // A user who has enabled an endpoint has accepted the branch as it is, and may have written to it.
   const isClosed = () => endpoints.records.ofBranch(branchId).every(({ disabled }) => disabled === 1);
-  if (home !== undefined && (await hasChangedAfter(parts, home, completeAtMs * 1000)) && isClosed()) {
+  let timeUs = completeAtMs * 1000;
+  const isAhead = home !== undefined && (await hasChangedAfter(parts, home, timeUs));
+  if (isAhead && isMerging) timeUs = await beforeStartedMergesUs(parts, home, timeUs);
+  if (isAhead && isClosed()) {
     await restoreBranch(parts, home.project_id, branchId, {
       source_branch_id: branchId,
-      source_timestamp: formatTimestampUs(completeAtMs * 1000),
+      source_timestamp: formatTimestampUs(timeUs),
     });
   }
   metadata.transaction(() => {
@@ -62,6 +68,28 @@ async function alignBranch(parts: BranchParts, { branchId, completeAtMs, endpoin
     const others = unalignedBranches(metadata).filter((each) => each.branchId !== branchId);
     setUnalignedBranches(metadata, others);
   });
+}
+
+/**
+ * Lowers `timeUs` to before the commit of a merge without a recorded outcome. The time in the merge's record is too
+ * late if the control plane's clock is ahead of the compute's.
+ */
+async function beforeStartedMergesUs({ context }: BranchParts, home: BranchRow, timeUs: number): Promise<number> {
+  const { metadata, storage } = context;
+  const { timeline_id: timelineId } = home;
+  let beforeUs = timeUs;
+  for (const { xid, record } of startedMerges(metadata, home)) {
+    const { commitsLsn: lsn } = JSON.parse(record) as MergeRecord;
+    if (lsn === undefined || (await storage.lsnForTimestamp(timelineId, beforeUs, false)) <= lsn) continue;
+    // Without the WAL, the last commit before the merge is the latest safe one.
+    const commitLsn = await storage.findCommits({ timelineId, lsn }, [xid]).then(
+      (commits) => commits.get(xid)?.afterLsn,
+      () => lsn,
+    );
+    const commitUs = commitLsn === undefined ? undefined : await storage.timestampOfLsn(timelineId, commitLsn);
+    if (commitUs !== undefined) beforeUs = Math.min(beforeUs, commitLsn === lsn ? commitUs : commitUs - 1);
+  }
+  return Math.max(beforeUs, metadata.byId('projects', home.project_id)!.created_at * 1000);
 }
 
 async function hasChangedAfter(parts: BranchParts, home: BranchRow, timeUs: number): Promise<boolean> {

@@ -172,19 +172,50 @@ test('an unfinished import is finished from its timeline, or else kept under ano
   assert.equal(world.control.projects.get(restored.id).name, `unfinished-${restored.id}`);
 });
 
-test('a sharded branch returns to before a merge whose outcome is not recorded', async () => {
-  await using world = new World();
-  const shop = await shardedShop(world, 's1');
-  const { metadata, storage, control } = world;
-  const home = metadata.byId('branches', metadata.byId('endpoints', shop.homeId)!.branch_id)!;
-  const lsn = storage.commit(home.timeline_id, (world.nowMs += 1000) * 1000);
-  const id = control.operations.begin('merge', { projectId: home.project_id, branchId: home.id });
-  metadata.update('operations', id, { committed_at: (world.nowMs += 1000) });
-  const pair = { from_timeline_id: 'source', from_lsn: 0, into_timeline_id: home.timeline_id };
-  noteStarted(metadata, '8', { ...pair, merged_at: world.nowMs, databases: [], isPartial: false, commitsLsn: lsn });
-  storage.commit(home.timeline_id, ++world.nowMs * 1000);
-  await recover(world);
-  assert.equal(world.metadata.byId('branches', home.id)!.ancestor_lsn, lsn);
+test('a sharded branch returns to before a merge whose outcome is not recorded, whatever the clocks show', async () => {
+  for (const [skewMs, hasWal] of [
+    [0, true],
+    [450, true],
+    [-450, true],
+    [-450, false],
+  ] as const) {
+    await using world = new World();
+    const shop = await shardedShop(world, 's1');
+    const { metadata, storage, control } = world;
+    const [home, shard] = [shop.row(), shop.shards()[0]!];
+    const commit = ({ timeline_id: id } = home) => storage.commit(id, (++world.nowMs + skewMs) * 1000);
+    const [lsn, earlierLsn, shardLsn] = [commit(), shard.ancestor_lsn, commit(shard)];
+    const id = control.operations.begin('merge', { projectId: home.project_id, branchId: home.id });
+    metadata.update('operations', id, { committed_at: (world.nowMs += 1000) });
+    const pair = { from_timeline_id: 'source', from_lsn: 0, into_timeline_id: home.timeline_id };
+    noteStarted(metadata, '8', { ...pair, merged_at: world.nowMs, databases: [], isPartial: false, commitsLsn: lsn });
+    const commits = new Map([['8', { beforeLsn: lsn, afterLsn: commit() }]]);
+    Object.assign(storage, { findCommits: async () => (hasWal ? commits : assert.fail('the WAL is gone')) });
+    world.nowMs += 1000;
+    commit(shard);
+    await recover(world);
+    assert.deepEqual([shop.row().ancestor_lsn, shop.shards()[0]!.ancestor_lsn], [lsn, hasWal ? shardLsn : earlierLsn]);
+  }
+});
+
+test("a split is taken back if the new shard's sequences were moved after the recovered time on its clock", async () => {
+  for (const [afterMs, shardCount] of [
+    [449, 1],
+    [450, 2],
+  ] as const) {
+    await using world = new World();
+    const shop = await shardedShop(world);
+    const splitAtMs = world.nowMs;
+    world.shards.before = (name, endpointId) => {
+      if (name !== 'adopt') return;
+      const shard = shop.row(world.metadata.byId('endpoints', endpointId)!.branch_id);
+      world.storage.commit(shard.timeline_id, (splitAtMs + 450) * 1000);
+    };
+    await shop.split('s1');
+    world.nowMs += 1000;
+    await recover(world, splitAtMs + afterMs);
+    assert.equal(shop.ranges()!.length, shardCount);
+  }
 });
 
 test("an unknown project gets its template's build, and an unknown child's is reported as uncertain", async () => {

@@ -75,11 +75,13 @@ function closeShardedBranches(context: ReconcileContext, branches: readonly Bran
     const timesMs = shards.map((row) => completeAtMs(context, row) ?? metadataAtMs);
     const isSwitching = switchingIds.has(home.id);
     if (isSwitching) timesMs.push(Math.max(metadataAtMs, Math.min(...timesMs) - LAYOUT_DELAY_MS));
-    timesMs.push(beforeUnfinishedMergeMs(context, home));
+    const beforeMergeMs = beforeUnfinishedMergeMs(context, home);
+    timesMs.push(beforeMergeMs);
     const atMs = Math.max(Math.min(...timesMs), metadata.byId('projects', home.project_id)!.created_at);
     const isSingle = servingShards(metadata, home).length === 0 && !isSwitching;
     if (isSingle && !hasLayoutAfter(metadata, home, atMs * 1000)) continue;
-    pending.set(home.id, { branchId: home.id, completeAtMs: atMs, endpointIds: disableEndpoints(metadata, home) });
+    const [isMerging, endpointIds] = [beforeMergeMs !== Infinity, disableEndpoints(metadata, home)];
+    pending.set(home.id, { branchId: home.id, completeAtMs: atMs, isMerging, endpointIds });
   }
   setUnalignedBranches(metadata, [...pending.values()]);
   return new Map(Array.from(pending, ([id, each]) => [id, each.completeAtMs]));
