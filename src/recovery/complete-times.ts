@@ -7,7 +7,7 @@ import type { Completeness } from '../safekeeper/batches/batch-format.ts';
 /** The timelines of a branch: one, or those of all its shards. */
 export interface BranchTimelines {
   readonly timelineIds: readonly string[];
-  /** The start of the last layout of a branch with shards. */
+  /** The start of a sharded branch's last layout, if only the control plane has dated it. */
   readonly layoutAtMs?: number;
 }
 
@@ -42,7 +42,7 @@ export function completeTimes(
     // A shard without a later commit has nothing to leave out, so its clock must not hold the others back.
     const exceededMs = limitsMs.filter((ms, index) => (lastCommitMsOf(timelineIds[index]!) ?? -Infinity) > ms);
     const limitMs = exceededMs.length === 0 ? Math.max(...limitsMs) : Math.min(...exceededMs);
-    // The control plane's clock dates a layout. A compute that is behind must not bring back the layout before it.
+    // A compute that is behind the control plane must not bring back the previous layout.
     return Math.max(limitMs, Math.min(atMs, layoutAtMs));
   });
 }

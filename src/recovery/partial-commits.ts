@@ -4,7 +4,7 @@
  */
 import { COMMIT_PREFIX } from '../api/shards/layout.ts';
 import type { Metadata } from '../control/metadata/metadata.ts';
-import { branchesWithLayouts, currentLayout, servingShards } from '../control/metadata/shard-layouts.ts';
+import { branchesWithLayouts, currentLayout, servingShards, startUsOf } from '../control/metadata/shard-layouts.ts';
 import { type Lsn, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
 import { RM_HEAP, RM_XACT } from '../postgres/rmgr.ts';
 import { WalBoundaryTracker } from '../postgres/wal/boundary-tracker.ts';
@@ -45,7 +45,7 @@ export async function excludePartialCommits(
     // The branch is restored to the earliest estimate of a shard. That can be long after the last commit.
     const estimateMs = Math.min(...[home, ...others].map((shard) => shard.completeAtMs ?? Infinity));
     const lastMs = Math.min(estimateMs, Math.max(...tails.map(({ lastCommitMs }) => lastCommitMs)));
-    const sinceMs = Math.max(lastMs - WINDOW_MS, currentLayout(metadata, row)!.sinceUs / 1000);
+    const sinceMs = Math.max(lastMs - WINDOW_MS, startUsOf(currentLayout(metadata, row)!) / 1000);
     const completeAtMs = Math.min(home.completeAtMs, firstPartialCommitMs(tails, sinceMs) - 1);
     timelines.set(home.timelineId, { ...home, completeAtMs });
   }

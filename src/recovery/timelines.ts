@@ -148,7 +148,8 @@ function takeGeneration(settings: Settings, ownerEpoch: number, generationMax: n
 function shardsByTimeline(metadata: Metadata): Map<string, BranchTimelines> {
   const entries = branchesWithLayouts(metadata).flatMap((home) => {
     const timelineIds = [home, ...retainedShards(metadata, home)].map((row) => row.timeline_id);
-    const shards = { timelineIds, layoutAtMs: Math.ceil(lastLayout(metadata, home.timeline_id)!.sinceUs / 1000) };
+    const { sinceUs, commitUs } = lastLayout(metadata, home.timeline_id)!;
+    const shards = { timelineIds, layoutAtMs: commitUs === undefined ? Math.ceil(sinceUs / 1000) : undefined };
     return timelineIds.map((id) => [id, shards] as const);
   });
   return new Map(entries);

@@ -45,7 +45,7 @@ export class ShardCopies {
     const shards = cut.layout.shards.map((shard, index) =>
       index === 0 ? shard : { ...shard, branchId: this.#insertShard(home, shard.name, cut, cut.points[index - 1]!) },
     );
-    const origin = { sinceUs: cut.timeUs, sourceTimelineId: cut.layout.timelineId };
+    const origin = { sinceUs: cut.timeUs, commitUs: undefined, sourceTimelineId: cut.layout.timelineId };
     insertLayout(metadata, { ...cut.layout, ...origin, timelineId: home.timeline_id, shards });
     this.#endpoints.shards.createMissing(home);
   }

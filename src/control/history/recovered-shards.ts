@@ -10,7 +10,7 @@ import { type MergeRecord, startedMerges } from '../branches/merge-records.ts';
 import { formatTimestampUs } from '../core/timestamps.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { Settings } from '../metadata/settings.ts';
-import { lastLayout, servingShards } from '../metadata/shard-layouts.ts';
+import { lastLayout, servingShards, startUsOf } from '../metadata/shard-layouts.ts';
 import { restoreBranch } from './restores.ts';
 
 export interface UnalignedBranch {
@@ -35,7 +35,7 @@ export function setUnalignedBranches(metadata: Metadata, branches: readonly Unal
 /** A later layout can rely on WAL that is lost, such as that of moved rows. The first layout of a copy moves none. */
 export function hasLayoutAfter(metadata: Metadata, home: BranchRow, timeUs: number): boolean {
   const layout = lastLayout(metadata, home.timeline_id);
-  return layout?.sourceTimelineId === null && layout.sinceUs > timeUs;
+  return layout?.sourceTimelineId === null && startUsOf(layout) > timeUs;
 }
 
 /** A branch that cannot be aligned is logged, and stays disabled until a later call succeeds. */

@@ -22,7 +22,10 @@ export interface Shard extends BucketRange {
 export interface Layout {
   readonly timelineId: string;
   readonly version: number;
+  /** The time of the switch on the control plane's clock, but not before `commitUs`. */
   readonly sinceUs: number;
+  /** If the switch has moved buckets, the timestamp of the last commit before it in the shard that got them. */
+  readonly commitUs?: number | undefined;
   /**
    * If the branch was copied from a sharded branch, its first shard layout stores here the ID of the timeline that has
    * the earlier layouts.
@@ -76,12 +79,17 @@ export function layoutAt(metadata: Metadata, timelineId: string, timeUs: number)
   let layouts = layoutsOf(metadata, timelineId);
   if (layouts.length === 0) return undefined;
   for (let oldest = layouts.at(-1); oldest !== undefined; oldest = layouts.at(-1)) {
-    const found = layouts.find(({ sinceUs }) => sinceUs <= timeUs);
+    const found = layouts.find((layout) => startUsOf(layout) <= timeUs);
     if (found !== undefined) return found;
     if (oldest.sourceTimelineId === null && oldest.version === 1) return undefined;
     layouts = oldest.sourceTimelineId === null ? [] : layoutsOf(metadata, oldest.sourceTimelineId);
   }
   throw shardsGone(timeUs);
+}
+
+/** Returns the first commit timestamp to which the layout applies. */
+export function startUsOf(layout: Layout): number {
+  return layout.commitUs ?? layout.sinceUs;
 }
 
 export function shardsGone(timeUs: number): StrataError {
@@ -94,6 +102,7 @@ export function insertLayout(metadata: Metadata, layout: Layout): void {
     timeline_id: layout.timelineId,
     version: layout.version,
     since_us: layout.sinceUs,
+    commit_us: layout.commitUs ?? null,
     source_timeline_id: layout.sourceTimelineId,
     db_name: layout.database.name,
     db_oid: layout.database.oid,
@@ -107,8 +116,9 @@ export function insertLayout(metadata: Metadata, layout: Layout): void {
  * that millisecond still belong to the previous layout.
  */
 export function nextLayout(layout: Layout, nowMs: number, change: Partial<Layout> = {}): Layout {
-  const sinceUs = Math.max((nowMs + 1) * 1000, layout.sinceUs, change.sinceUs ?? 0);
-  return { ...layout, ...change, version: layout.version + 1, sinceUs, sourceTimelineId: null };
+  const commitUs = change.commitUs === undefined ? undefined : Math.max(change.commitUs, startUsOf(layout));
+  const sinceUs = Math.max((nowMs + 1) * 1000, layout.sinceUs, commitUs ?? 0);
+  return { ...layout, ...change, version: layout.version + 1, sinceUs, commitUs, sourceTimelineId: null };
 }
 
 /** Returns the branches that are or were sharded, including snapshots and deleted branches, but no temporary ones. */
@@ -211,6 +221,7 @@ function toLayout(row: Row<'shard_layouts'>): Layout {
     timelineId: row.timeline_id,
     version: row.version,
     sinceUs: row.since_us,
+    commitUs: row.commit_us ?? undefined,
     sourceTimelineId: row.source_timeline_id,
     database: { name: row.db_name, oid: row.db_oid },
     shards: JSON.parse(row.shards) as Shard[],

@@ -375,6 +375,7 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
     timeline_id: 'string',
     version: 'number',
     since_us: 'number',
+    commit_us: 'number | null',
     source_timeline_id: 'string | null',
     db_name: 'string',
     db_oid: 'number',

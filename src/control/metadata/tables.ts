@@ -786,6 +786,7 @@ interface ShardLayoutsTable {
   readonly timeline_id: string;
   readonly version: number;
   readonly since_us: number;
+  readonly commit_us: number | null;
   readonly source_timeline_id: string | null;
   readonly db_name: string;
   readonly db_oid: number;

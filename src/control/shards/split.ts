@@ -133,9 +133,8 @@ async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): P
   metadata.update('branches', added.id, { state: 'ready', ancestor_lsn: ancestor.lsn, parent_lsn: ancestor.lsn });
   const switchTo = async (target: AwakeShard): Promise<Switched | Blocked> => {
     await computeShards.run(target.endpointId, layout.version + 1, 'adopt', layout.nextNumber);
-    // The new shard's clock may be ahead of the control plane's. With this layout, a state before that commit would
-    // have two shards in one block of sequence values.
-    const sinceUs = (await storage.timestampOfLsn(added.timeline_id, await storage.headLsn(added.timeline_id))) ?? 0;
+    // The layout begins with that commit. An earlier state would have two shards in one block of sequence values.
+    const commitUs = await storage.timestampOfLsn(added.timeline_id, await storage.headLsn(added.timeline_id));
     const readers = await drain(false);
     if (readers.length > 0) return { blockers: readers };
     await split.job.step('switch');
@@ -143,7 +142,7 @@ async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): P
       split.job.commit();
       rejectReplaced(parts, home);
       source.rejectRestarted();
-      const change = { shards: shardsAfter(split, added), nextNumber: layout.nextNumber + 1, sinceUs };
+      const change = { shards: shardsAfter(split, added), nextNumber: layout.nextNumber + 1, commitUs };
       insertLayout(metadata, nextLayout(layout, now(), change));
       updateShardsOf(metadata, home.id);
     });

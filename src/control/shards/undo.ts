@@ -124,11 +124,9 @@ async function moveBuckets(parts: ShardParts, move: Move, token: string): Promis
   const readers = await drain(false);
   if (readers.length > 0) return { blockers: readers };
   await catchUp(parts, move, token);
-  // The new layout's start time must be later than the target shard's last commit, because a point-in-time restore that
-  // uses the layout must include that commit. The current time is not sufficient, because the target shard's clock may
-  // be ahead of the control plane's.
+  // The layout begins with the target shard's last commit, from which that shard has all moved rows.
   const { timeline_id: timelineId } = target.branch;
-  const sinceUs = (await storage.timestampOfLsn(timelineId, await storage.headLsn(timelineId))) ?? 0;
+  const commitUs = await storage.timestampOfLsn(timelineId, await storage.headLsn(timelineId));
   // Suspend the target shard's read replicas. A running replica may not have replayed the moved rows yet, and must not
   // serve their buckets without them. When it starts again, it has those rows.
   const replicas = endpoints.records.allOfBranch(target.branch.id).filter(({ type }) => type === 'read_only');
@@ -138,7 +136,7 @@ async function moveBuckets(parts: ShardParts, move: Move, token: string): Promis
     move.job.commit();
     rejectInterrupted(parts, move);
     const shards = layout.shards.toSpliced(index - 1, 2, { ...layout.shards[index - 1]!, end });
-    insertLayout(metadata, nextLayout(layout, now(), { shards, sinceUs }));
+    insertLayout(metadata, nextLayout(layout, now(), { shards, commitUs }));
     metadata.update('branches', source.branch.id, { deleted_at: now() });
   });
   const pauseMs = (await announce(parts, home, target.endpointId)) - pausedAtMs;

@@ -199,17 +199,19 @@ test('a sharded branch returns to before a merge whose outcome is not recorded, 
 });
 
 test("a split is taken back if the new shard's sequences were moved after the recovered time on its clock", async () => {
-  for (const [afterMs, shardCount] of [
-    [449, 1],
-    [450, 2],
+  for (const [skewMs, afterMs, shardCount] of [
+    [450, 449, 1],
+    [450, 450, 2],
+    [-450, -451, 1],
+    [-450, -450, 2],
   ] as const) {
     await using world = new World();
     const shop = await shardedShop(world);
-    const splitAtMs = world.nowMs;
+    const splitAtMs = (world.nowMs += 1000);
     world.shards.before = (name, endpointId) => {
       if (name !== 'adopt') return;
       const shard = shop.row(world.metadata.byId('endpoints', endpointId)!.branch_id);
-      world.storage.commit(shard.timeline_id, (splitAtMs + 450) * 1000);
+      world.storage.commit(shard.timeline_id, (splitAtMs + skewMs) * 1000);
     };
     await shop.split('s1');
     world.nowMs += 1000;
