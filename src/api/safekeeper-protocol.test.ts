@@ -60,14 +60,14 @@ test("the safekeeper protocol's append frame is encoded with the documented byte
   );
 });
 
-test('proposer messages round-trip through encoding and decoding', () => {
+test('proposer messages round-trip through encoding and decoding', async () => {
   const messages: fc.Arbitrary<ProposerMessage> = fc.oneof(
     fc.record({ kind: fc.constant('vote' as const), term: u64, generation: u32, configuration }, plain),
     fc.record({ kind: fc.constant('renew' as const), term: u64, generation: u32, configuration }, plain),
     fc.record({ kind: fc.constant('elected' as const), term: u64, startLsn: u64, history }, plain),
     fc.record({ kind: fc.constant('append' as const), term: u64, beginLsn: u64, commitLsn: u64, bytes }, plain),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(messages, (message) => {
       const encoded =
         message.kind === 'append' ? [encodeAppendHead(message), message.bytes] : [encodeProposerMessage(message)];
@@ -77,7 +77,7 @@ test('proposer messages round-trip through encoding and decoding', () => {
   );
 });
 
-test('acceptor messages round-trip through encoding and decoding', () => {
+test('acceptor messages round-trip through encoding and decoding', async () => {
   const messages: fc.Arbitrary<AcceptorMessage> = fc.oneof(
     fc.record(
       {
@@ -108,7 +108,7 @@ test('acceptor messages round-trip through encoding and decoding', () => {
     fc.record({ kind: fc.constant('refusal' as const), term: u64, message: fc.string() }, plain),
     fc.record({ kind: fc.constant('term-notice' as const), term: u64 }, plain),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(messages, (message) => {
       const { type, payload } = frame(encodeAcceptorMessage(message));
       assert.deepEqual(decodeAcceptorMessage(type, payload), message);

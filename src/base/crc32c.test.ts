@@ -11,8 +11,8 @@ test('crc32c matches the published test vectors (RFC 3720, appendix B.4)', () =>
   assert.equal(crc32c(Buffer.alloc(0)), 0);
 });
 
-test('the table-driven CRC equals the bitwise definition, for any offset and chunking', () => {
-  fc.assert(
+test('the table-driven CRC equals the bitwise definition, for any offset and chunking', async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 200 }), fc.nat(200), fc.nat(200), (bytes, a, b) => {
       const start = Math.min(a, bytes.length);
       const cut = Math.min(start + b, bytes.length);

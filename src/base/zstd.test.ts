@@ -11,12 +11,12 @@ const pieces = fc.oneof(
   fc.integer({ min: 0, max: 100_000 }).map((length) => randomBytes(length)),
 );
 
-test('zstd frames interoperate with standard zstd, even after a corrupt or truncated one', () => {
+test('zstd frames interoperate with standard zstd, even after a corrupt or truncated one', async () => {
   const steps = fc.array(
     fc.tuple(pieces, fc.constantFrom('right', 'right', 'damaged', 'short', 'longer', 'shorter'), fc.nat()),
     { maxLength: 20 },
   );
-  fc.assert(
+  await fc.assert(
     fc.property(steps, (all) => {
       for (const [piece, how, at] of all) {
         const before = at % 100;

@@ -33,8 +33,8 @@ test('a quorum of a joint configuration is a majority of both sets', () => {
   );
 });
 
-test('the quorums of consecutive configurations intersect', () => {
-  fc.assert(
+test('the quorums of consecutive configurations intersect', async () => {
+  await fc.assert(
     fc.property(
       sets,
       sets,
@@ -61,8 +61,8 @@ test('the quorums of consecutive configurations intersect', () => {
   );
 });
 
-test('quorumLsn returns the highest LSN that a quorum has reached', () => {
-  fc.assert(
+test('quorumLsn returns the highest LSN that a quorum has reached', async () => {
+  await fc.assert(
     fc.property(sets, fc.option(sets, { nil: undefined }), fc.array(fc.nat(5), { minLength: 8 }), (a, b, lsns) => {
       const configuration = { version: 1, members: a, ...(b === undefined ? {} : { newMembers: b }) };
       const lsn = quorumLsn(configuration, (nodeId) => lsns[nodeId]!);

@@ -16,10 +16,10 @@ function dataRow(values: readonly (string | null)[]): Buffer {
   return encodeMessage('D', Buffer.from([0, values.length]), ...fields);
 }
 
-test('Postgres messages are parsed the same however the stream is split into chunks', () => {
+test('Postgres messages are parsed the same however the stream is split into chunks', async () => {
   const value = fc.option(fc.string({ unit: 'grapheme' }));
   const rows = fc.array(fc.tuple(value, value), { minLength: 4 });
-  fc.assert(
+  await fc.assert(
     fc.property(rows, fc.integer({ min: 1, max: 300 }), (sent, chunkBytes) => {
       const result = [DESCRIPTION, ...sent.map(dataRow), encodeMessage('C', cstring('SELECT'))];
       const stream = Buffer.concat([...result, encodeMessage('n'), ...result]);

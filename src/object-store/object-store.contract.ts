@@ -328,7 +328,7 @@ export function testObjectStore(title: string, subject: ContractSubject): void {
         },
       );
       let run = 0;
-      const property = fc.asyncProperty(fc.array(command, { minLength: 5, maxLength: 30 }), async (commands) => {
+      const property = fc.property(fc.array(command, { minLength: 5, maxLength: 30 }), async (commands) => {
         const root = `random/${String(run++).padStart(5, '0')}/`;
         const model = new Map<string, Buffer>();
         for (const [step, each] of commands.entries()) {

@@ -71,7 +71,7 @@ describe('retry repeats a failed object store call with backoff, within its limi
     }
     assert.deepEqual(await delaysOf(1), delays);
     assert.notDeepEqual(await delaysOf(2), delays);
-    fc.assert(
+    await fc.assert(
       fc.property(
         fc.integer({ min: 1, max: 2000 }),
         fc.double({ min: 0, max: 0.999, noNaN: true }),

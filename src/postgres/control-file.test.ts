@@ -59,8 +59,8 @@ test('a Postgres 19 control file decodes to the values of pg_control_checkpoint(
   assert.ok(encodeControlFile(file).equals(bytes));
 });
 
-test('a corrupt control file, or one from an unsupported version or build, is rejected', () => {
-  fc.assert(
+test('a corrupt control file, or one from an unsupported version or build, is rejected', async () => {
+  await fc.assert(
     fc.property(fc.constantFrom(...REAL), fc.nat(287), fc.integer({ min: 1, max: 255 }), (real, at, flip) => {
       const bytes = realFile(real.hex);
       bytes[at]! ^= flip;
@@ -96,9 +96,9 @@ test("initdb's checkpoint decodes to pg_waldump's values and round-trips byte fo
   assert.throws(() => decodeCheckPoint(main, 1, 17), RangeError);
 });
 
-test('a forged checkpoint is one readable record, and the control file points to it', () => {
+test('a forged checkpoint is one readable record, and the control file points to it', async () => {
   const anyStart = fc.nat(2 ** 24 / 8).map((at) => 7 * 2 ** 32 + at * 8);
-  fc.assert(
+  await fc.assert(
     fc.property(fc.constantFrom(...PG_VERSIONS), anyStart, (version, place) => {
       const lsn = place % 8192 > 0 && place % 8192 < 40 ? place - (place % 8192) : place;
       const controlFile = {

@@ -24,12 +24,12 @@ import {
 
 const anyLsn = fc.maxSafeNat();
 
-test('an LSN is printed and parsed as pg_lsn does', () => {
+test('an LSN is printed and parsed as pg_lsn does', async () => {
   assert.equal(formatLsn(0), '0/0');
   assert.equal(formatLsn(0x1_6b37_4d48), '1/6B374D48');
   assert.equal(formatLsn(0xff_0000_000a), 'FF/A');
   assert.equal(parseLsn('1/6b374d48'), 0x1_6b37_4d48);
-  fc.assert(fc.property(anyLsn, (lsn) => parseLsn(formatLsn(lsn)) === lsn && lsnFromHex(lsnToHex(lsn)) === lsn));
+  await fc.assert(fc.property(anyLsn, (lsn) => parseLsn(formatLsn(lsn)) === lsn && lsnFromHex(lsnToHex(lsn)) === lsn));
 });
 
 test('an invalid LSN is rejected with an error that quotes it', () => {
@@ -43,8 +43,8 @@ test('an invalid LSN is rejected with an error that quotes it', () => {
     assert.throws(() => lsnFromHex(text), RangeError);
 });
 
-test('page and segment offsets are computed exactly for LSNs above 2^32', () => {
-  fc.assert(
+test('page and segment offsets are computed exactly for LSNs above 2^32', async () => {
+  await fc.assert(
     fc.property(anyLsn, (lsn) => {
       assert.equal(pageOffset(lsn), lsn % 8192);
       assert.equal(pageStart(lsn), lsn - (lsn % 8192));
@@ -62,13 +62,13 @@ test('page and segment offsets are computed exactly for LSNs above 2^32', () => 
   assert.deepEqual([0, 1, 7, 8, 9].map(maxAlign), [0, 8, 8, 8, 16]);
 });
 
-test("a WAL file's name has the timeline ID, the LSN's high half and the segment number", () => {
+test("a WAL file's name has the timeline ID, the LSN's high half and the segment number", async () => {
   assert.equal(walFileName(1, parseLsn('0/1A6C54C0')), '00000001000000000000001A');
   assert.equal(walFileName(1, parseLsn('1/FF000000')), '0000000100000001000000FF');
   assert.deepEqual(parseWalFileName('0000000100000001000000FF'), { tli: 1, startLsn: parseLsn('1/FF000000') });
   assert.equal(parseWalFileName('000000010000000100000100'), undefined);
   assert.equal(parseWalFileName('00000001000000010000000F.partial'), undefined);
-  fc.assert(fc.property(anyLsn, (lsn) => parseWalFileName(walFileName(1, lsn))?.startLsn === segmentStart(lsn)));
+  await fc.assert(fc.property(anyLsn, (lsn) => parseWalFileName(walFileName(1, lsn))?.startLsn === segmentStart(lsn)));
 });
 
 test('advancing an LSN by a data length also skips the WAL page headers in between', () => {

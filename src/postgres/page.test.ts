@@ -168,8 +168,8 @@ test('random page operations produce the same bytes as Postgres 17', () => {
   }
 });
 
-test('removing items from a page preserves the bytes of all other items', () => {
-  fc.assert(
+test('removing items from a page preserves the bytes of all other items', async () => {
+  await fc.assert(
     fc.property(
       fc.array(fc.integer({ min: 1, max: 120 }), { minLength: 4, maxLength: 60 }),
       fc.nat(),

@@ -15,14 +15,14 @@ test('relation files are named as Postgres names them', () => {
   assert.throws(() => relationPath({ spc: 1663, db: 5, rel: 1, fork: 4 }, 17), RangeError);
 });
 
-test('a relation path is parsed back to the same relation, fork and segment', () => {
+test('a relation path is parsed back to the same relation, fork and segment', async () => {
   const oid = fc.integer({ min: 1, max: 0xffffffff });
   const place = fc.oneof(
     fc.constant({ spc: 1664, db: 0 }),
     fc.record({ spc: fc.constant(1663), db: oid }),
     fc.record({ spc: fc.integer({ min: 16384, max: 0xffffffff }), db: oid }),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(
       place,
       oid,

@@ -53,7 +53,7 @@ test('encryption and cancel requests are encoded and recognized', () => {
   });
 });
 
-test('malformed startup packets are rejected', () => {
+test('malformed startup packets are rejected', async () => {
   const refused = [
     '00000007', // The startup packet is too short.
     '7fffffff', // The startup packet is too long.
@@ -67,7 +67,7 @@ test('malformed startup packets are rejected', () => {
   ];
   for (const hex of refused) assert.throws(() => decodeStartupPacket(Buffer.from(hex, 'hex')), ProtocolError, hex);
   assert.equal(startupPacketLength(Buffer.alloc(3)), undefined);
-  fc.assert(
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 60 }), fc.constantFrom(196608, 196610, 80877102, 80877103), (body, code) => {
       const bytes = Buffer.concat([Buffer.alloc(8), body]);
       bytes.writeUInt32BE(bytes.length, 0);
@@ -82,12 +82,12 @@ test('malformed startup packets are rejected', () => {
   assert.throws(() => encodeStartupPacket(new Map([['user', 'a\0b']])), ProtocolError);
 });
 
-test('Postgres protocol messages are reassembled for any chunking of the stream', () => {
+test('Postgres protocol messages are reassembled for any chunking of the stream', async () => {
   const message = fc.record(
     { type: fc.constantFrom('Q', 'd', 'R', 'Z'), payload: fc.uint8Array({ maxLength: 400 }) },
     { noNullPrototype: true },
   );
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(message), fc.array(fc.integer({ min: 1, max: 100 }), { minLength: 1 }), (messages, cuts) => {
       const stream = Buffer.concat(messages.map(({ type, payload }) => encodeMessage(type, Buffer.from(payload))));
       const reader = new MessageReader();

@@ -67,9 +67,9 @@ test('a subtransaction assignment record is not parsed as a transaction end', ()
   assert.equal(parseXactRecord(decode(ASSIGNMENT_17), 17), undefined);
 });
 
-test('a corrupt transaction record fails with its LSN and is never read out of bounds', () => {
+test('a corrupt transaction record fails with its LSN and is never read out of bounds', async () => {
   const records = [COMMIT_DROPPING_17, COMMIT_PREPARED_17, ABORT_PREPARED_17, PREPARE_17];
-  fc.assert(
+  await fc.assert(
     fc.property(fc.constantFrom(...records), fc.nat(), fc.nat(255), fc.boolean(), (real, at, value, cut) => {
       const whole = decode(real);
       const bytes = Buffer.from(whole.bytes);

@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import * as fc from 'fast-check';
 import { WalBuffer } from './wal-buffer.ts';
 
-test('the WAL buffer returns all retained WAL, and never overwrites bytes that are in use', () => {
+test('the WAL buffer returns all retained WAL, and never overwrites bytes that are in use', async () => {
   const step = fc.oneof(
     fc.record({ kind: fc.constant('append' as const), length: fc.integer({ min: 0, max: 400_000 }) }),
     fc.record({
@@ -12,7 +12,7 @@ test('the WAL buffer returns all retained WAL, and never overwrites bytes that a
       unusedShare: fc.double({ min: 0, max: 1, noNaN: true }),
     }),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 12 }), (steps) => {
       const startLsn = 12_345;
       const buffer = new WalBuffer(startLsn);

@@ -100,7 +100,7 @@ for (const backend of ['SQLite', 'Postgres']) {
       () => insert('audit_entries', {}),
     ];
     const steps = fc.array(fc.tuple(fc.constantFrom(...writes), fc.constantFrom('a', "it's ?", '🙂')));
-    const property = fc.asyncProperty(steps, steps, steps, async (first, undone, second) => {
+    const property = fc.property(steps, steps, steps, async (first, undone, second) => {
       for (const [write, id] of first) write(id);
       store.plan = ({ operation }) => (operation === 'put' ? { kind: 'lost-reply' } : undefined);
       await uploader.flush().catch(() => {});

@@ -123,7 +123,7 @@ test('offloading continues after a segment switch that was followed by no WAL fo
   }
 });
 
-test('a safekeeper never deletes local WAL that is still needed', () => {
+test('a safekeeper never deletes local WAL that is still needed', async () => {
   const lsn = fc.integer({ min: 0, max: 100 * WAL_SEGMENT_SIZE });
   const input = fc.record({
     localStartLsn: lsn,
@@ -134,7 +134,7 @@ test('a safekeeper never deletes local WAL that is still needed', () => {
     keptSegments: fc.integer({ min: 0, max: 3 }),
     readerBytesMax: fc.constant(50 * WAL_SEGMENT_SIZE),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(input, (given) => {
       const horizon = removalHorizon(given);
       if (horizon === given.localStartLsn) return;

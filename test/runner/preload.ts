@@ -38,15 +38,13 @@ function reportCpuTime(isOfEachTest: boolean): void {
 /** Makes fast-check use the seed of the run. fast-check is loaded only on demand, because most files do not use it. */
 function seedPropertyTests(): void {
   const seeded = new URL('seeded-fast-check.ts', import.meta.url).href;
-  // test/node_modules has an older fast-check, on which Prisma depends.
-  const parentURL = new URL('../../package.json', import.meta.url).href;
+  // Prisma keeps the older fast-check on which it depends.
+  const isOwn = (url = ''): boolean => url !== seeded && !url.includes('/node_modules/');
   registerHooks({
-    resolve(specifier, context, next) {
-      if (specifier !== 'fast-check' || context.parentURL?.includes('/node_modules/')) return next(specifier, context);
-      return context.parentURL === seeded
-        ? next(specifier, { ...context, parentURL })
-        : { url: seeded, shortCircuit: true };
-    },
+    resolve: (specifier, context, next) =>
+      specifier === 'fast-check' && isOwn(context.parentURL)
+        ? { url: seeded, shortCircuit: true }
+        : next(specifier, context),
   });
 }
 

@@ -5,11 +5,11 @@ import { encodeFrame, FRAME_HEADER_BYTES, FrameReader, freeIfUnshared } from './
 
 const STREAMED = 7;
 
-test('FrameReader decodes frames, whole or in parts, however the byte stream is split', () => {
+test('FrameReader decodes frames, whole or in parts, however the byte stream is split', async () => {
   const frames = fc.array(
     fc.record({ type: fc.constantFrom(1, STREAMED), payload: fc.uint8Array({ maxLength: 300 }) }),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(frames, fc.array(fc.integer({ min: 1, max: 90 }), { minLength: 1 }), (written, cuts) => {
       const stream = Buffer.concat(written.map(({ type, payload }) => encodeFrame(type, payload)));
       const reader = new FrameReader();
@@ -48,10 +48,10 @@ test('FrameReader decodes frames, whole or in parts, however the byte stream is 
   );
 });
 
-test('freeing the memory of one frame never corrupts another frame', () => {
+test('freeing the memory of one frame never corrupts another frame', async () => {
   const frames = fc.array(fc.record({ sizeBytes: fc.nat(20_000), isFreed: fc.boolean() }));
   const cuts = fc.array(fc.integer({ min: 1, max: 30_000 }), { minLength: 1 });
-  fc.assert(
+  await fc.assert(
     fc.property(frames, cuts, fc.boolean(), (written, lengths, isAligned) => {
       const payloads = written.map(({ sizeBytes }, index) => Buffer.alloc(sizeBytes, index + 1));
       const encoded = payloads.map((payload) => encodeFrame(1, payload));

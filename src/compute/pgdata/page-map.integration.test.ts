@@ -104,7 +104,7 @@ test('a page map for files that are created on first use has entries for empty f
   );
 });
 
-test('any set of relation forks can be written to a page map and read back unchanged', () => {
+test('any set of relation forks can be written to a page map and read back unchanged', async () => {
   const shape = {
     spc: fc.constantFrom(1663, 1664, 70_000),
     db: fc.integer({ min: 0, max: 0xffff_ffff }),
@@ -113,7 +113,7 @@ test('any set of relation forks can be written to a page map and read back uncha
     blocks: fc.integer({ min: 1, max: 400 }),
   };
   const fork = fc.record(shape, { noNullPrototype: true });
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.uniqueArray(fork, { maxLength: 60, selector: (each) => `${each.spc}/${each.db}/${each.rel}/${each.fork}` }),
       (relations) => {

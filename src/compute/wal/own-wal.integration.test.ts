@@ -116,7 +116,7 @@ const sizes = fc.array(fc.oneof(fc.nat({ max: 300 }), fc.nat({ max: 30_000 })), 
 
 test('after any crash, the safekeeper gets all flushed WAL and no torn record', scaled(), async (context) => {
   await fc.assert(
-    fc.asyncProperty(
+    fc.property(
       sizes,
       fc.nat(),
       fc.nat(),

@@ -63,7 +63,7 @@ test('random transactions leave the same rows in the mirror and on the server', 
     statement('DELETE FROM keyless WHERE name = ? OR name IS NULL', name),
     statement('INSERT INTO audit_notes (name) SELECT name FROM parents'),
   );
-  const property = fc.asyncProperty(fc.array(statements), fc.boolean(), async (transaction, commits) => {
+  const property = fc.property(fc.array(statements), fc.boolean(), async (transaction, commits) => {
     database.begin();
     for (const [sql, parameters] of transaction) {
       try {

@@ -191,9 +191,9 @@ test('after the clock is set back, an ambiguous time resolves to its later occur
   assert.equal(timestampOfLsn(timeline.indexed, between.endLsn), 105 * second);
 });
 
-test('a time lookup includes all commits acknowledged by that time, and no later commit', () => {
+test('a time lookup includes all commits acknowledged by that time, and no later commit', async () => {
   const backend = fc.record({ beginUs: fc.nat(100_000), toLogUs: fc.nat(30_000), toClientUs: fc.nat(5000) });
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(backend, { minLength: 1, maxLength: 300 }), fc.array(fc.nat(140_000)), (backends, probes) => {
       const timeline = new TestTimeline(START + 112, START);
       const log = backends.map((each) => ({ ...each, loggedUs: each.beginUs + each.toLogUs }));
@@ -266,7 +266,7 @@ function expectedLsn(path: readonly TestTimeline[], timeUs: number): { kind: str
   return { kind: 'future', lsn };
 }
 
-test('time and LSN lookups across branches match a linear scan of all records', () => {
+test('time and LSN lookups across branches match a linear scan of all records', async () => {
   const step = fc.record({
     length: fc.oneof({ weight: 5, arbitrary: fc.integer({ min: 3, max: 300 }) }, fc.integer({ min: 300, max: 30_000 })),
     delta: fc.option(
@@ -282,7 +282,7 @@ test('time and LSN lookups across branches match a linear scan of all records', 
     ),
     back: fc.nat(20),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(
       fc.array(step, { minLength: 5, maxLength: 200 }),
       fc.array(fc.nat(20_000), { maxLength: 20 }),

@@ -3,13 +3,13 @@ import { test } from 'node:test';
 import * as fc from 'fast-check';
 import { BlockCache } from './block-cache.ts';
 
-test('a buffer returned by the block cache is not reused before recycle() is called', () => {
+test('a buffer returned by the block cache is not reused before recycle() is called', async () => {
   const step = fc.oneof(
     { weight: 10, arbitrary: fc.record({ key: fc.nat(40), length: fc.constantFrom(10, 2000, 2048, 5000, 9000) }) },
     { weight: 2, arbitrary: fc.constantFrom('recycle' as const, 'recycle for a scan' as const) },
     { weight: 1, arbitrary: fc.constant('fail' as const) },
   );
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(step, { maxLength: 300 }), (steps) => {
       const cache = new BlockCache(30_000);
       const lengths = new Map<number, number>();

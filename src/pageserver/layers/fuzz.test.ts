@@ -151,7 +151,7 @@ describe('a corrupt layer file is either read correctly or reported as corrupt',
 
   test('a randomly modified layer file is read correctly or reported as corrupt', async () => {
     await fc.assert(
-      fc.asyncProperty(fc.array(mutation, { minLength: 1, maxLength: 3 }), async (mutations) => {
+      fc.property(fc.array(mutation, { minLength: 1, maxLength: 3 }), async (mutations) => {
         await read(mutations.reduce(mutated, whole), true);
       }),
       { numRuns: runs },
@@ -167,7 +167,7 @@ describe('a corrupt layer file is either read correctly or reported as corrupt',
     const { history } = decodeIndex(index, path, 0);
     const part = fc.constantFrom('keys', 'values', 'index', 'footer', 'block header');
     await fc.assert(
-      fc.asyncProperty(part, fc.nat(), mutation, async (what, which, change) => {
+      fc.property(part, fc.nat(), mutation, async (what, which, change) => {
         const copy = Buffer.from(whole);
         if (what === 'index') return read(rebuilt(copy, footer.indexOffset, mutated(index, change)), false);
         if (what === 'footer') {

@@ -138,7 +138,7 @@ describe('a layer file returns the values written to it, and detects corruption'
       isImage: fc.boolean(),
     });
     await fc.assert(
-      fc.asyncProperty(fc.array(entry, { minLength: 1, maxLength: 300 }), async (drawn) => {
+      fc.property(fc.array(entry, { minLength: 1, maxLength: 300 }), async (drawn) => {
         const entries = drawn
           .map(({ key: k, lsn, length, isImage }, i) => {
             const payload = Buffer.alloc(length, i);

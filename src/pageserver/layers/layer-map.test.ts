@@ -63,7 +63,7 @@ describe('the layer map finds the layers that hold a key at an LSN', () => {
       ),
     });
     await fc.assert(
-      fc.asyncProperty(drawn, async ({ entries: raw, keyCuts, lsnCuts, images, reads }) => {
+      fc.property(drawn, async ({ entries: raw, keyCuts, lsnCuts, images, reads }) => {
         const entries = raw
           .map(([blk, lsn, what], i): Entry => {
             const payload = Buffer.from([i]);

@@ -24,7 +24,7 @@ interface Put {
   readonly value: Buffer;
 }
 
-test('an in-memory layer finds every stored value by key and LSN, unless it was discarded', () => {
+test('an in-memory layer finds every stored value by key and LSN, unless it was discarded', async () => {
   const operations = fc.array(
     fc.oneof(
       { weight: 8, arbitrary: fc.record({ key: keys, isBase: fc.boolean(), bytes: fc.nat(40), further: fc.nat(2) }) },
@@ -33,7 +33,7 @@ test('an in-memory layer finds every stored value by key and LSN, unless it was 
     ),
     { maxLength: 300 },
   );
-  fc.assert(
+  await fc.assert(
     fc.property(operations, fc.iterator(keys, { minLength: Infinity }), (all, others) => {
       const layer = new MemoryLayer(100, 0);
       let model: Put[] = [];

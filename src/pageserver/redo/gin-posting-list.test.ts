@@ -17,8 +17,8 @@ test("an encoded posting list matches Postgres' bytes", () => {
   assert.equal(list.toString('hex'), '000000000100' + '0600' + '01' + 'ff0f' + '86b025');
 });
 
-test('posting lists round-trip, up to the highest block number', () => {
-  fc.assert(
+test('posting lists round-trip, up to the highest block number', async () => {
+  await fc.assert(
     fc.property(items, (all) => {
       const list = encodeList(all);
       assert.equal(list.length % 2, 0);

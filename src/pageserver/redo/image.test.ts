@@ -26,8 +26,8 @@ test('an image that decompresses to too few or too many bytes is rejected', () =
   assert.throws(() => lz4Decompress(Buffer.from([0x20, 0x61, 0x62]), Buffer.alloc(1)), ImageError);
 });
 
-test('decompressing arbitrary bytes either succeeds or throws ImageError', () => {
-  fc.assert(
+test('decompressing arbitrary bytes either succeeds or throws ImageError', async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 300 }), fc.nat(400), (bytes, size) => {
       for (const decompress of [pglzDecompress, lz4Decompress]) {
         try {

@@ -125,7 +125,7 @@ test('FPI_FOR_HINT without an image is a no-op, but FPI without an image is reje
   assert.throws(() => applyRecord(page, missing, 0, 17), RedoError);
 });
 
-test('redo of arbitrary bytes on any page succeeds or throws RedoError, and never hangs', () => {
+test('redo of arbitrary bytes on any page succeeds or throws RedoError, and never hangs', async () => {
   const page = fc.oneof(fc.constant(emptyPage()), fc.uint8Array({ minLength: 8192, maxLength: 8192 }));
   const record = fc.record({
     rmid: fc.constantFrom(RM_HEAP, RM_HEAP2, RM_SEQ, RM_XLOG),
@@ -133,7 +133,7 @@ test('redo of arbitrary bytes on any page succeeds or throws RedoError, and neve
     main: fc.uint8Array({ maxLength: 40 }),
     data: fc.uint8Array({ maxLength: 80 }),
   });
-  fc.assert(
+  await fc.assert(
     fc.property(page, record, fc.nat(5), fc.constantFrom(...PG_VERSIONS), (bytes, shape, inserted, version) => {
       const target = Buffer.from(bytes);
       for (let i = 1; i <= inserted; i++) attempt(() => applyRecord(target, insertRecord(i), 0, version));

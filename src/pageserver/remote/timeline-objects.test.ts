@@ -97,7 +97,7 @@ async function put(written: RemoteIndex): Promise<void> {
   await store.put(indexObjectName(name), encodeRemoteIndex(written));
 }
 
-test('an index with a valid checksum but invalid contents is reported as corrupt', () => {
+test('an index with a valid checksum but invalid contents is reported as corrupt', async () => {
   const written = index(3, 9, [layer(0x2000, 1), layer(0x3000, 3)]);
   const files = [
     { bytes: encodeRemoteIndex(written), decode: (bytes: Buffer) => void decodeRemoteIndex(bytes, 'its name') },
@@ -109,7 +109,7 @@ test('an index with a valid checksum but invalid contents is reported as corrupt
   const values = [null, -1, 1e300, '', 'x', '0'.repeat(16), [], {}, [[]], true];
   for (const { bytes, decode } of files) {
     const [head, rest] = bytes.toString('utf8').split('\n') as [string, string];
-    fc.assert(
+    await fc.assert(
       fc.property(fc.nat(), fc.constantFrom(...values), fc.boolean(), (which, value, isRemoved) => {
         const places: (() => void)[] = [];
         const json = JSON.parse(rest) as Record<string, unknown>;

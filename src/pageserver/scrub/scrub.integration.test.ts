@@ -166,7 +166,7 @@ for (const [kind, open] of Object.entries(PLACES))
 
     testOnce('scrub detects a flipped byte anywhere in a layer, and names the file', async () => {
       await fc.assert(
-        fc.asyncProperty(fc.nat(2), fc.nat(), fc.integer({ min: 1, max: 255 }), async (which, at, bits) => {
+        fc.property(fc.nat(2), fc.nat(), fc.integer({ min: 1, max: 255 }), async (which, at, bits) => {
           const path = pathOf(layerNames()[which]!);
           const bytes = readFileSync(path);
           const damaged = Buffer.from(bytes);

@@ -103,7 +103,7 @@ describe('a starting compute gets a base (shared page cache) from its own histor
     const { point } = await choose(main);
     let count = 1;
     const step = fc.tuple(fc.nat(9), fc.nat(), fc.nat(60), fc.integer({ min: 1, max: 4 }));
-    const property = fc.asyncProperty(fc.array(step, { minLength: 30, maxLength: 60 }), async (steps) => {
+    const property = fc.property(fc.array(step, { minLength: 30, maxLength: 60 }), async (steps) => {
       const nodes = [{ timeline: await branch(++count, main), writes: [] as { lsn: number; blk: number }[] }];
       for (const [what, which, start, length] of steps) {
         const { timeline, writes } = nodes[which % nodes.length]!;

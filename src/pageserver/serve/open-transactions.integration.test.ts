@@ -104,7 +104,7 @@ test('the search for changes starts before the first write of every open transac
     choice: fc.nat(),
     pageCount: fc.constantFrom(1, 1, 3, 7, 30),
   });
-  const property = fc.asyncProperty(fc.array(step, { minLength: 60, maxLength: 120 }), async (steps) => {
+  const property = fc.property(fc.array(step, { minLength: 60, maxLength: 120 }), async (steps) => {
     const { timeline, write, commit, logRunning, restart } = await start(context);
     let nextXid = FIRST_XID;
     /** The end of the first record of each open transaction, or Infinity before it has written. */

@@ -134,7 +134,7 @@ describe('one blocked or faulty client of the page service does not affect the o
     });
     const reader = await open();
     await fc.assert(
-      fc.asyncProperty(fc.array(change, { minLength: 1, maxLength: 3 }), async (changes) => {
+      fc.property(fc.array(change, { minLength: 1, maxLength: 3 }), async (changes) => {
         let bytes: Buffer = Buffer.from(whole);
         for (const { at, how, value, length } of changes) {
           if (how === 'set') bytes[at % bytes.length] = value;

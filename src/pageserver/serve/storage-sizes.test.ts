@@ -87,7 +87,7 @@ describe('the pageserver reports the correct storage size of each timeline', () 
     const all = [timelines.get(id(1))];
     let n = 2;
     await fc.assert(
-      fc.asyncProperty(fc.array(step, { maxLength: 60 }), async (steps) => {
+      fc.property(fc.array(step, { maxLength: 60 }), async (steps) => {
         let sizes = new StorageSizes();
         for (const { kind, pick, fork, blocks, blk } of steps) {
           const timeline = all[pick % all.length]!;

@@ -279,7 +279,7 @@ describe('a pageserver creates, reads, reloads and deletes timelines correctly',
 
     const runner = new PlanRunner(replayPoke);
     await fc.assert(
-      fc.asyncProperty(fc.array(step, { minLength: 1, maxLength: 120 }), async (steps) => {
+      fc.property(fc.array(step, { minLength: 1, maxLength: 120 }), async (steps) => {
         await timelines.close();
         rmSync(directory, { recursive: true });
         mkdirSync(directory);

@@ -36,8 +36,8 @@ const LSN = 0x1000000;
 const id = (n: number): string => n.toString(16).padStart(32, '0');
 const log = createLog({ name: 'test', level: 'silent' });
 
-test('compaction keeps the number of sorted runs logarithmic in the total layer size', () => {
-  fc.assert(
+test('compaction keeps the number of sorted runs logarithmic in the total layer size', async () => {
+  await fc.assert(
     fc.property(fc.array(fc.integer({ min: 1, max: 64 * RUN_BYTES_MIN }), { maxLength: 300 }), (sizes) => {
       let runs: LayerRun[] = [];
       for (const [i, sizeBytes] of sizes.entries()) {
@@ -94,7 +94,7 @@ describe('compaction bounds the cost of reads and does not change their results'
     async () => {
       await open();
       await fc.assert(
-        fc.asyncProperty(
+        fc.property(
           fc.array(fc.array(fc.tuple(fc.nat(3), fc.nat(90)), { maxLength: 60 }), { minLength: 5, maxLength: 60 }),
           async (flushes) => {
             await timelines.close();

@@ -87,7 +87,7 @@ describe('garbage collection removes only page history that can no longer be rea
   test('after garbage collection, retained LSNs read unchanged and others are rejected', async () => {
     const step = fc.tuple(fc.nat(99), fc.nat(), fc.nat(), fc.nat());
     await fc.assert(
-      fc.asyncProperty(fc.array(step, { minLength: 10, maxLength: 90 }), async (steps) => {
+      fc.property(fc.array(step, { minLength: 10, maxLength: 90 }), async (steps) => {
         await timelines.close();
         rmSync(directory, { recursive: true });
         mkdirSync(directory);

@@ -54,8 +54,8 @@ test("a real cluster's first record is read, and the end of its WAL is found", a
   assert.deepEqual([end.endLsn, end.lastRecordStart, end.stoppedBy?.lsn], [SEGMENT + 160, SEGMENT + 40, SEGMENT + 160]);
 });
 
-test('records are reassembled across pages and segments for any chunking of the stream', () => {
-  fc.assert(
+test('records are reassembled across pages and segments for any chunking of the stream', async () => {
+  await fc.assert(
     fc.property(starts, lengths, chunkLengths, (start, sizes, cuts) => {
       const wal = makeWal(start, sizes);
       const reader = new WalReader(start, TEST_VERSION, { prevLsn: wal.prevLsn });
@@ -84,8 +84,8 @@ test('records are reassembled across pages and segments for any chunking of the 
   );
 });
 
-test("a WAL record boundary tracker restarted at a record's end finds the same boundaries", () => {
-  fc.assert(
+test("a WAL record boundary tracker restarted at a record's end finds the same boundaries", async () => {
+  await fc.assert(
     fc.property(starts, lengths, chunkLengths, fc.nat(), (start, sizes, cuts, pick) => {
       const wal = makeWal(start, sizes);
       const cut = pick % wal.bytes.length;
@@ -113,9 +113,9 @@ test('a WAL boundary tracker started mid-record at a page start finds every late
   }
 });
 
-test('a corrupt record or page header is detected, and earlier records are still returned', () => {
+test('a corrupt record or page header is detected, and earlier records are still returned', async () => {
   const wal = makeWal(BASE + 8000, [100, 9_000, 50, 300]);
-  fc.assert(
+  await fc.assert(
     fc.property(fc.nat(wal.bytes.length - 1), fc.integer({ min: 1, max: 255 }), (at, flip) => {
       // Exclude corruption that changes only bits 0x04 and 0x08 of a page header's xlp_info. These flags have no effect
       // on their own, so neither this reader nor Postgres detects the change.

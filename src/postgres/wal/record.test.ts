@@ -67,8 +67,8 @@ test('the CRC of every real record is correct and covers the whole record', () =
   }
 });
 
-test('a corrupt WAL record either fails with its LSN or decodes without out-of-bounds offsets', () => {
-  fc.assert(
+test('a corrupt WAL record either fails with its LSN or decodes without out-of-bounds offsets', async () => {
+  await fc.assert(
     fc.property(
       fc.constantFrom(...REAL_RECORDS),
       fc.array(fc.tuple(fc.nat(), fc.nat(255)), { minLength: 1, maxLength: 4 }),
@@ -82,8 +82,8 @@ test('a corrupt WAL record either fails with its LSN or decodes without out-of-b
   );
 });
 
-test('the WAL decoder rejects arbitrary bytes, or returns only in-bounds offsets', () => {
-  fc.assert(
+test('the WAL decoder rejects arbitrary bytes, or returns only in-bounds offsets', async () => {
+  await fc.assert(
     fc.property(fc.uint8Array({ maxLength: 120 }), (content) => {
       const bytes = Buffer.concat([Buffer.alloc(24), content]);
       bytes.writeUInt32LE(bytes.length, 0);

@@ -5,12 +5,12 @@ import { JsonBuffer } from './json-buffer.ts';
 import { toJson, writeJson } from './json-values.ts';
 import { SqlError } from './sql-error.ts';
 
-test('JsonBuffer encodes any text as an equivalent JSON string', () => {
+test('JsonBuffer encodes any text as an equivalent JSON string', async () => {
   const texts = fc.oneof(
     fc.string({ unit: 'binary', maxLength: 200 }),
     fc.string({ unit: fc.constantFrom('a', '"', '\\', '\n', '\0', 'é', '漢', '😀'), maxLength: 5000 }),
   );
-  fc.assert(
+  await fc.assert(
     fc.property(fc.array(texts, { maxLength: 5 }), (values) => {
       const json = new JsonBuffer(1 << 30);
       json.raw('["é"');

@@ -21,7 +21,7 @@ test('the parameters of an HTTP SQL request reach Postgres exactly as they were 
   ]);
 });
 
-test('the body of an HTTP SQL request is parsed as JSON.parse would parse it', () => {
+test('the body of an HTTP SQL request is parsed as JSON.parse would parse it', async () => {
   const element = (value: unknown): string => {
     if (value === null) return 'NULL';
     if (Array.isArray(value)) return `{${value.map(element).join(',')}}`;
@@ -33,7 +33,7 @@ test('the body of an HTTP SQL request is parsed as JSON.parse would parse it', (
     const body = JSON.stringify({ other: params, params, query: '' }, undefined, indent);
     assert.deepEqual(parse(body).statements[0]?.parameters, params.map(parameter));
   };
-  fc.assert(fc.property(fc.array(fc.jsonValue({ stringUnit: 'binary' })), fc.nat(2), check));
+  await fc.assert(fc.property(fc.array(fc.jsonValue({ stringUnit: 'binary' })), fc.nat(2), check));
   const long = '😀"\\\n.é'.repeat(40_000);
   check([long, [long, { [long]: long }], { long }]);
 
@@ -46,7 +46,7 @@ test('the body of an HTTP SQL request is parsed as JSON.parse would parse it', (
       return false;
     }
   };
-  fc.assert(
+  await fc.assert(
     fc.property(fc.string({ unit: pieces, maxLength: 6 }), (text) => {
       const body = `{"query": "", "other": ${text}}`;
       assert.equal(

@@ -4,10 +4,10 @@ import * as fc from 'fast-check';
 import { encodeMessage } from '../../postgres/wire.ts';
 import { MessageSplitter } from './message-splitter.ts';
 
-test('split input is reassembled into messages; only rows and COPY data come in pieces', () => {
+test('split input is reassembled into messages; only rows and COPY data come in pieces', async () => {
   const messages = fc.array(fc.tuple(fc.constantFrom('C', 'D', 'Z', 'd'), fc.uint8Array({ maxLength: 40 })));
   const cuts = fc.array(fc.nat(400));
-  fc.assert(
+  await fc.assert(
     fc.property(messages, cuts, (contents, places) => {
       const whole = contents.map(([type, payload]) => encodeMessage(type, Buffer.from(payload)));
       const bytes = Buffer.concat(whole);

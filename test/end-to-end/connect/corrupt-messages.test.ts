@@ -60,7 +60,7 @@ test('corrupt startup packets from a client do not affect other clients', async 
     Buffer.from('GET / HTTP/1.1\r\n\r\n'),
   ];
   await fc.assert(
-    fc.asyncProperty(fc.oneof(...beginnings.map(corrupted)), (bytes) =>
+    fc.property(fc.oneof(...beginnings.map(corrupted)), (bytes) =>
       sayAndLeave(connect(pooled.port, '127.0.0.1'), bytes),
     ),
     RUNS,
@@ -84,7 +84,7 @@ const SESSION = Buffer.concat([
 
 test('corrupt messages within a session do not affect other clients', async () => {
   await fc.assert(
-    fc.asyncProperty(corrupted(SESSION), async (bytes) => sayAndLeave((await RawSession.connect(PLACE)).socket, bytes)),
+    fc.property(corrupted(SESSION), async (bytes) => sayAndLeave((await RawSession.connect(PLACE)).socket, bytes)),
     RUNS,
   );
   await othersAreServed();
@@ -115,7 +115,7 @@ test('corrupt messages from a server do not affect later clients', async () => {
   pooled.socketPath = join(pooled.postgres.socketDir, 'liar');
   await once(liar.listen(pooled.socketPath), 'listening');
   await fc.assert(
-    fc.asyncProperty(fc.nat({ max: 700 }), fc.uint8Array({ minLength: 1, maxLength: 6 }), async (after, bytes) => {
+    fc.property(fc.nat({ max: 700 }), fc.uint8Array({ minLength: 1, maxLength: 6 }), async (after, bytes) => {
       changes = { after, bytes };
       const asked = RawSession.connect(PLACE).then(async (session) => {
         session.send(encodeMessage('Q', cstring('SELECT 1')));

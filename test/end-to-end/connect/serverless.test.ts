@@ -438,7 +438,7 @@ describe("Neon's serverless driver works over HTTP and WebSocket", () => {
       fc.oneof(fc.constantFrom('true', 'Serializable', url, `${url}?options=%`), fc.string({ maxLength: 30 })),
     );
     await fc.assert(
-      fc.asyncProperty(
+      fc.property(
         fc.oneof(
           corrupted(good),
           fc.json().map((text) => Buffer.from(text)),
@@ -461,7 +461,7 @@ describe("Neon's serverless driver works over HTTP and WebSocket", () => {
       `GET /v2 HTTP/1.1\r\nhost: ${origin.slice(7)}\r\nconnection: upgrade\r\nupgrade: ` +
       `websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n`;
     await fc.assert(
-      fc.asyncProperty(corrupted(session), fc.boolean(), async (bytes, isFramed) => {
+      fc.property(corrupted(session), fc.boolean(), async (bytes, isFramed) => {
         const socket = connect(platform.pgPort, new URL(url).hostname);
         socket.on('error', () => {});
         socket.write(upgrade);

@@ -47,7 +47,7 @@ test(
      */
     const brought = [0, 1].map(() => [0, 0, 0]);
     await fc.assert(
-      fc.asyncProperty(fc.tuple(eachAndSome, some), async (turns) => {
+      fc.property(fc.tuple(eachAndSome, some), async (turns) => {
         await branches.run(
           'main',
           'DROP TABLE IF EXISTS shared; CREATE TABLE shared (id int PRIMARY KEY, text text, n int); ' +

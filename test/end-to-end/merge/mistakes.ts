@@ -76,13 +76,13 @@ export interface Round {
 
 /** Runs a round, and asserts that the revert leaves the database equal to its twin. */
 export async function runRound({ number, mistakes, mayPrepare, connect, connectTwin, ...steps }: Round): Promise<void> {
-  const [plan] = fc.sample(
+  const [plan] = await fc.sample<{ order: Statement[]; n: number; rolledBack: Statement[] }>(
     fc.record({
       order: fc.shuffledSubarray([...mistakes], { minLength: mistakes.length }),
       n: fc.integer({ min: 0, max: 6 }),
       rolledBack: fc.subarray([...mistakes], { maxLength: 2 }),
     }),
-    { seed: SEED + number, numRuns: 1, unbiased: true },
+    { seed: SEED + number, numRuns: 1, plugins: [fc.unbiased()] },
   );
   const { order, n, rolledBack } = plan!;
   const clients = await Promise.all([connect(), connect(), connect(), connectTwin()]);

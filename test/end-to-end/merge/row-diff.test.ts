@@ -299,7 +299,7 @@ test(`diff agrees with a full comparison on random histories (seed ${RUNS.seed})
   const rowsOf = async (uri: string, table: string): Promise<string[]> =>
     (await platform.psql(`SELECT * FROM ${table}`, uri)).split('\n').filter((row) => row !== '');
   await fc.assert(
-    fc.asyncProperty(history, async ({ before: early, open, after: late }) => {
+    fc.property(history, async ({ before: early, open, after: late }) => {
       await platform.psql(
         `DROP TABLE IF EXISTS random, keyless; CREATE TABLE random (id int PRIMARY KEY, text text);
           CREATE TABLE keyless (line text);
