@@ -12,10 +12,11 @@ const WAITS = `
     WHERE wait_event_type = 'Lock' OR wait_event = 'SafeSnapshot'
   ) AS waits WHERE since < clock_timestamp() - current_setting('deadlock_timeout')::interval`;
 const LIST = `
-  SELECT pid, since::text, 1000 * date_part('epoch', clock_timestamp() - since) AS "waitedMs",
+  SELECT pid, extract(epoch FROM since)::text AS since,
     pg_blocking_pids(pid) || pg_safe_snapshot_blocking_pids(pid) AS blockers
   FROM (${WAITS}) AS waits`;
-const CANCEL = `SELECT pg_cancel_backend(pid) FROM (${WAITS}) AS waits WHERE pid = $1 AND since::text = $2`;
+const CANCEL = `
+  SELECT pg_cancel_backend(pid) FROM (${WAITS}) AS waits WHERE pid = $1 AND extract(epoch FROM since)::text = $2`;
 
 export class LockWaits {
   readonly #session: () => Promise<Client>;
@@ -28,12 +29,12 @@ export class LockWaits {
 
   async list(): Promise<LockWait[]> {
     if (this.#fence.isIdle) return [];
-    type Row = { pid: number; since: string; waitedMs: number; blockers: number[] };
+    type Row = { pid: number; since: string; blockers: number[] };
     const { rows } = await (await this.#session()).query<Row>({ name: 'lock waits', text: LIST });
     const clients = this.#fence.clients();
     const nameOf = (pid: number): string => clients.get(pid)?.id ?? `${this.#fence.spec.buckets.first} ${pid}`;
-    return rows.map(({ pid, blockers, ...times }) => ({
-      ...times,
+    return rows.map(({ pid, blockers, since }) => ({
+      since,
       processId: pid,
       isOfClient: clients.has(pid),
       waiter: nameOf(pid),

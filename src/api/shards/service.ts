@@ -130,9 +130,8 @@ export interface ReferenceCopies {
 /** A backend's wait for a lock. The name of a router's client is the same on all shards. */
 export interface LockWait {
   readonly processId: number;
-  /** The start of the wait, which distinguishes it from the backend's other waits. */
+  /** The start of the wait in seconds since 1970, as a decimal. It distinguishes the waits of one backend. */
   readonly since: string;
-  readonly waitedMs: number;
   readonly isOfClient: boolean;
   readonly waiter: string;
   readonly blockers: readonly string[];

@@ -4,15 +4,14 @@ import { test } from 'node:test';
 import { lastingWaits, type ShardWait, victimsOf } from './deadlocks.ts';
 
 /** "a1bc" means that session a waits on shard 1 for b and c. The oldest wait is first. P is the platform's session. */
-function waitsOf(text: string, since = ''): ShardWait[] {
+function waitsOf(text: string, start = 0): ShardWait[] {
   return text.split(' ').map((wait, index) => ({
     waiter: wait[0]!,
     endpointId: wait[1]!,
     blockers: wait.slice(2).split(''),
     processId: wait.charCodeAt(0),
     isOfClient: !wait.startsWith('P'),
-    since,
-    waitedMs: 5000 - index,
+    since: String(start + index / 1000),
   }));
 }
 
@@ -33,5 +32,5 @@ test('each cycle across shards loses the client that began to wait last', () => 
 
 test('waits that have changed between two readings form no cycle', () => {
   const count = (before: ShardWait[]) => victimsOf(lastingWaits(before, waitsOf('a1b b2a'))).length;
-  assert.deepEqual([waitsOf('a1b b2a'), waitsOf('a1c b2a'), waitsOf('a1b b2a', 'earlier')].map(count), [1, 0, 0]);
+  assert.deepEqual([waitsOf('a1b b2a'), waitsOf('a1c b2a'), waitsOf('a1b b2a', -1)].map(count), [1, 0, 0]);
 });

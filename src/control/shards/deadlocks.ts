@@ -47,13 +47,16 @@ export function lastingWaits(before: readonly ShardWait[], after: readonly Shard
   });
 }
 
-/** Returns the waits to end. In each cycle, the victim is the client that began to wait last. */
+/**
+ * Returns the waits to end. In each cycle, the victim is the client that began to wait last. The lengths of the waits
+ * cannot decide that, because each shard is read at another moment. A wrong clock changes only who the victim is.
+ */
 export function victimsOf(waits: readonly ShardWait[]): ShardWait[] {
   if (waits.every(({ endpointId }) => endpointId === waits[0]!.endpointId)) return [];
   const byWaiter = Map.groupBy(waits, ({ waiter }) => waiter);
   dropUnblocked(byWaiter);
   const victims: ShardWait[] = [];
-  for (const wait of waits.toSorted((a, b) => a.waitedMs - b.waitedMs)) {
+  for (const wait of waits.toSorted((a, b) => Number(b.since) - Number(a.since))) {
     if (!wait.isOfClient || !byWaiter.has(wait.waiter) || !closesCycle(wait, byWaiter)) continue;
     victims.push(...byWaiter.get(wait.waiter)!);
     byWaiter.delete(wait.waiter);
