@@ -158,7 +158,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   ],
   control: [
     ...['main.ts', 'http', 'admin', 'routes', 'users', '.', 'follow', 'gateways', 'shards', 'masks', 'merge'],
-    ...['commits', 'diff', 'upgrade', 'history', 'projects', 'branches'],
+    ...['commits', 'diff', 'upgrade', 'point-in-time', 'projects', 'branches'],
     ...['scaling', 'endpoints', 'quotas', 'admission', 'usage', 'audit', 'access', 'core', 'metadata'],
   ],
   follow: ['check', 'late-writes', 'logical', 'physical', 'source'],

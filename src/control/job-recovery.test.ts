@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { setImmediate as turn } from 'node:timers/promises';
 import { World } from '../../test/harness/fake-world.ts';
-import { restoreBranch } from './history/restores.ts';
+import { restoreBranch } from './point-in-time/restores.ts';
 import { db } from './metadata/query.ts';
 
 test('the unfinished operations of releases without kinds are recovered', async () => {

@@ -6,7 +6,7 @@ import { JOB_KINDS, type JobKind } from '../api/jobs/job-kinds.ts';
 import type { BranchParts } from './branches/branch-parts.ts';
 import type { SchemaBranches } from './branches/schema-branches.ts';
 import type { Follows } from './follow/follows.ts';
-import { finishRestore, unfinishedRestore } from './history/restores.ts';
+import { finishRestore, unfinishedRestore } from './point-in-time/restores.ts';
 import type { MaskedBranches } from './masks/masked-branches.ts';
 import type { OperationRow } from './metadata/metadata.ts';
 import type { Imports } from './projects/imports.ts';

@@ -7,7 +7,7 @@ import { toStrataError } from '../base/errors.ts';
 import type { ControlContext } from './core/context.ts';
 import { runsAsProduction } from './core/production.ts';
 import type { Endpoints } from './endpoints/endpoints.ts';
-import type { DeletedBranches } from './history/deleted-branches.ts';
+import type { DeletedBranches } from './point-in-time/deleted-branches.ts';
 import type { BranchRow } from './metadata/metadata.ts';
 import { homeOf, servingShards } from './metadata/shard-layouts.ts';
 import { ownerOfTimeline } from './metadata/conditions.ts';

@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { fails, World } from '../../../test/harness/fake-world.ts';
 import { DEV_BRANCH_ANNOTATION } from '../../api/settings/dev-branches.ts';
-import { restoreBranch } from '../history/restores.ts';
+import { restoreBranch } from '../point-in-time/restores.ts';
 import type { EndpointRow } from '../metadata/metadata.ts';
 
 const HOUR_MS = 3_600_000;

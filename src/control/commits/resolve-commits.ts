@@ -4,7 +4,7 @@ import type { Commit } from '../../api/history/commits.ts';
 import { StrataError } from '../../base/errors.ts';
 import { readTime } from '../../base/time-parser.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
-import type { PointOfBranch } from '../history/past-branches.ts';
+import type { PointOfBranch } from '../point-in-time/past-branches.ts';
 import { refreshWith } from '../metadata/managed-branches.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { parseCommitId } from './commit-ids.ts';

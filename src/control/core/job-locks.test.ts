@@ -4,7 +4,7 @@ import { setImmediate as turn } from 'node:timers/promises';
 import { fails, World } from '../../../test/harness/fake-world.ts';
 import type { JobRefs } from '../../api/jobs/job.ts';
 import { JOB_KINDS, type JobKind } from '../../api/jobs/job-kinds.ts';
-import { restoreBranch } from '../history/restores.ts';
+import { restoreBranch } from '../point-in-time/restores.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 
 // The rules of docs/operations/jobs.md, stated independently of the table.

@@ -9,7 +9,7 @@ import type { ComparisonQuery } from '../../api/v2/diffs.ts';
 import { StrataError } from '../../base/errors.ts';
 import { holdAll, type Holder } from '../../base/concurrency/hold-all.ts';
 import { formatLsn, type Lsn, parseLsn } from '../../postgres/lsn.ts';
-import type { PastBranches, PointOfBranch } from '../history/past-branches.ts';
+import type { PastBranches, PointOfBranch } from '../point-in-time/past-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { currentLayout, hasShardHistory } from '../metadata/shard-layouts.ts';
 import { changedPages } from './changed-pages.ts';

@@ -5,7 +5,7 @@
 import { createTwoFilesPatch, FILE_HEADERS_ONLY } from 'diff';
 import type { DescribedTable } from '../../api/v2/diffs.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { PointOfBranch } from '../history/past-branches.ts';
+import type { PointOfBranch } from '../point-in-time/past-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import type { DiffParts } from './branch-rows.ts';
 

@@ -17,7 +17,7 @@ import { earlierMerges, renumberingsOf } from './earlier-merges.ts';
 import { type Contents, headOf, isIn, type Merge, MergeGraph } from './merge-graph.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
 import { counterpartsOf, type MergedPair } from '../branches/merge-records.ts';
-import type { PointOfBranch } from '../history/past-branches.ts';
+import type { PointOfBranch } from '../point-in-time/past-branches.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { StrataError } from '../../base/errors.ts';
 

@@ -28,7 +28,7 @@ import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
 import { readyFrom } from '../branches/branch-row.ts';
 import { DEFAULT_DATABASE_NAME, DEFAULT_ROLE_NAME, isClusterDatabase } from '../core/identifiers.ts';
-import type { PastBranches } from '../history/past-branches.ts';
+import type { PastBranches } from '../point-in-time/past-branches.ts';
 import { applicationOf } from '../metadata/follows.ts';
 import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
 import type { DeletedProjects } from '../projects/deleted-projects.ts';

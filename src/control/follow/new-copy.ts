@@ -4,7 +4,7 @@
  */
 import { StrataError } from '../../base/errors.ts';
 import { timelineColumns } from '../branches/branch-row.ts';
-import { backupName } from '../history/restores.ts';
+import { backupName } from '../point-in-time/restores.ts';
 import { updateProjectVersion } from '../metadata/branch-versions.ts';
 import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';

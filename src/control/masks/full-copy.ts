@@ -9,7 +9,7 @@ import type { ComputeSpec } from '../../api/control.ts';
 import type { MaskJob, MaskOutcome, MaskWatcher } from '../../api/masker/masker.ts';
 import { type ErrorCode, toStrataError } from '../../base/errors.ts';
 import type { TemporaryScope } from '../branches/temporary-branches.ts';
-import { exchangeHidden } from '../history/restores.ts';
+import { exchangeHidden } from '../point-in-time/restores.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { canResume, type CopyBranches, INTERRUPTED, recordCopy, recordedCopy } from './interrupted-copy.ts';

@@ -18,7 +18,7 @@ import { sequenceOffsetAt, allocateSequenceOffset } from '../branches/disjoint-s
 import type { FastForwardRecord } from '../branches/merge-records.ts';
 import { withComparedBranches } from '../diff/branch-rows.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
-import { endOfSharedHistoryUs, exchangeHidden } from '../history/restores.ts';
+import { endOfSharedHistoryUs, exchangeHidden } from '../point-in-time/restores.ts';
 import type { BranchRow, RoleRow } from '../metadata/metadata.ts';
 import { hasTransactionEnded } from '../diff/changed-pages.ts';
 import { comesFromSeparateBranch, type Inspection, pointOf, type Plan } from './fast-forward-check.ts';

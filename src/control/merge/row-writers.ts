@@ -3,7 +3,7 @@ import { COMMIT_ITEMS_MAX, type FilteredRange } from '../../api/history/commits.
 import { RANGES_MAX, type RowWriters, type TableWriters } from '../../api/merge/rowless.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
 import { currentHistory, type HistorySource } from '../commits/history-parts.ts';
-import type { PointOfBranch } from '../history/past-branches.ts';
+import type { PointOfBranch } from '../point-in-time/past-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { rolesOf, type WritingCommit } from './commit-roles.ts';
 

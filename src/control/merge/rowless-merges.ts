@@ -9,7 +9,7 @@ import type { MergedPair } from '../branches/merge-records.ts';
 import { originalsOf } from '../access/restriction.ts';
 import { type Consent, requireAccepted } from '../core/consent.ts';
 import { beginningOf, withComparedRows } from '../diff/branch-rows.ts';
-import type { PointOfBranch } from '../history/past-branches.ts';
+import type { PointOfBranch } from '../point-in-time/past-branches.ts';
 import { lineOf } from '../diff/replaced-timelines.ts';
 import { startLsnOf } from '../metadata/branch-versions.ts';
 import { hasMaskedTimeline } from '../metadata/managed-branches.ts';

@@ -5,7 +5,7 @@ import { fails } from '../../../test/harness/fake-world.ts';
 import { shardedShop } from '../../../test/harness/sharded-shop.ts';
 import { addBranch, type Caller, callerOf, type Place, team } from '../../../test/harness/team.ts';
 import type { Quota } from '../../api/v2/team/quotas.ts';
-import { restoreBranch } from '../history/restores.ts';
+import { restoreBranch } from '../point-in-time/restores.ts';
 import { allQuotas, deleteUnusedQuotas } from './quota-records.ts';
 
 /** What each timeline of the fake storage uses. */

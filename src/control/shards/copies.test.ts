@@ -7,7 +7,7 @@ import type { Branch } from '../../api/v2/branches.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { changeCatalog, createRole } from '../branches/catalog-changes.ts';
-import { restoreBranch } from '../history/restores.ts';
+import { restoreBranch } from '../point-in-time/restores.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { sweepShards } from './sweep.ts';
 

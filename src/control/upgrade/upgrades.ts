@@ -26,7 +26,7 @@ import { type BranchChange, type BranchCreateOptions, refuseUnsupported } from '
 import { sequenceOffsetAt } from '../branches/disjoint-sequences.ts';
 import { requireAccepted } from '../core/consent.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
-import { exchangeHidden, type RestoredBranch } from '../history/restores.ts';
+import { exchangeHidden, type RestoredBranch } from '../point-in-time/restores.ts';
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import { chooseMethod, lossesOf, rejection, type Upgrade, warningsOf } from './upgrade-plan.ts';
 import { UpgradedCopies, type UpgradedCopy } from './upgraded-copies.ts';

@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import { World } from '../../../test/harness/fake-world.ts';
 import { shardedShop } from '../../../test/harness/sharded-shop.ts';
 import { noteStarted, recordMerge } from '../../control/branches/merge-records.ts';
-import { restoreBranch } from '../../control/history/restores.ts';
+import { restoreBranch } from '../../control/point-in-time/restores.ts';
 import { db } from '../../control/metadata/query.ts';
 import { templateTimelineId } from '../../orchestration/storage/template.ts';
 import type { RecoveredTimeline } from './context.ts';

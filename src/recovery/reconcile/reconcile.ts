@@ -2,7 +2,11 @@
 import type { JobKind } from '../../api/jobs/job-kinds.ts';
 import type { RecoveredBranch } from '../../api/recovery/report.ts';
 import { type MergeRecord, startedMerges } from '../../control/branches/merge-records.ts';
-import { hasLayoutAfter, setUnalignedBranches, unalignedBranches } from '../../control/history/recovered-shards.ts';
+import {
+  hasLayoutAfter,
+  setUnalignedBranches,
+  unalignedBranches,
+} from '../../control/point-in-time/recovered-shards.ts';
 import { IS_UNFINISHED, IS_VISIBLE } from '../../control/metadata/conditions.ts';
 import type { BranchRow } from '../../control/metadata/metadata.ts';
 import { db } from '../../control/metadata/query.ts';
@@ -54,7 +58,7 @@ export function reconcile(context: ReconcileContext): RecoveredBranch[] {
   });
 }
 
-/** Leaves the sharded branches to control/history/recovered-shards.ts. Returns the time of each, by branch ID. */
+/** Leaves the sharded branches to control/point-in-time/recovered-shards.ts. Returns the time of each, by branch ID. */
 function closeShardedBranches(context: ReconcileContext, branches: readonly BranchRow[]): Map<string, number> {
   const { metadata, metadataAtMs } = context;
   const pending = new Map(unalignedBranches(metadata).map((each) => [each.branchId, each]));

@@ -143,7 +143,7 @@ describe('an in-place restore rewinds a branch, and keeps the old state in a bac
     const { id } = (await branches())[0]!;
     await platform.psql('CREATE TABLE kept (n int)', main);
     let counted = 0;
-    // control/history/restores.test.ts interrupts each step.
+    // control/point-in-time/restores.test.ts interrupts each step.
     for (const delayMs of isSlowRun ? [0, 10, 40, 80, 130, 200] : [80]) {
       const time = await moment(main);
       await platform.psql(`INSERT INTO kept VALUES (${delayMs})`, main);

@@ -12,7 +12,7 @@ import type { MergedPair } from '../../branches/merge-records.ts';
 import { compareObjects } from '../../diff/branch-objects.ts';
 import { withComparedBranches } from '../../diff/branch-rows.ts';
 import { collectRows, readRowDifference } from '../../diff/row-difference.ts';
-import type { PointOfBranch } from '../../history/past-branches.ts';
+import type { PointOfBranch } from '../../point-in-time/past-branches.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';
 import { findBase } from '../../diff/merge-base.ts';
 import type { MergeParts } from '../merge-parts.ts';
