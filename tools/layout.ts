@@ -80,7 +80,6 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
     'masker',
     'scripts',
     'control.ts',
-    'changed-tables.ts',
     'cluster',
     'gateway',
     'client',
@@ -158,7 +157,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   ],
   control: [
     ...['main.ts', 'http', 'admin', 'routes', 'users', '.', 'follow', 'gateways', 'shards', 'masks', 'merge'],
-    ...['commits', 'diff', 'upgrade', 'point-in-time', 'projects', 'branches'],
+    ...['history', 'diff', 'upgrade', 'point-in-time', 'projects', 'branches'],
     ...['scaling', 'endpoints', 'quotas', 'admission', 'usage', 'audit', 'access', 'core', 'metadata'],
   ],
   follow: ['check', 'late-writes', 'logical', 'physical', 'source'],

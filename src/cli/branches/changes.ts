@@ -19,7 +19,7 @@ import {
   uriAtLsn,
   uriOfDatabase,
   withOldNames,
-} from '../../api/changed-tables.ts';
+} from '../../api/client/changed-tables.ts';
 import type { Branch } from '../../api/v2/branches.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';

@@ -1,5 +1,5 @@
 /** Lists the changed tables of one branch, most changed first. */
-import { notesOf, sizeNote, type TableChange } from '../../api/changed-tables.ts';
+import { notesOf, sizeNote, type TableChange } from '../../api/client/changed-tables.ts';
 import { formatBytes } from '../../base/format.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import { Failure } from '../parts/notice.tsx';

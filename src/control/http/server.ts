@@ -74,7 +74,7 @@ import { registerMasks } from '../masks/routes/mask-routes.ts';
 import { registerMerges } from '../merge/routes/merge-routes.ts';
 import { registerReverts } from '../merge/routes/revert-routes.ts';
 import { registerRecordings } from '../merge/routes/recording-routes.ts';
-import { registerCommits } from '../commits/routes/commit-routes.ts';
+import { registerCommits } from '../history/routes/commit-routes.ts';
 import { registerRowComparison } from '../diff/routes/row-routes.ts';
 import { registerSchemas } from '../diff/routes/schema-routes.ts';
 import { uncomparedCopies } from '../shards/reference-copies.ts';

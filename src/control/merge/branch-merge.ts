@@ -23,7 +23,7 @@ import {
   type UndoableMerge,
   UNKNOWN_LSN,
 } from '../branches/merge-records.ts';
-import { stateAt } from '../commits/resolve-commits.ts';
+import { stateAt } from '../history/resolve-commits.ts';
 import { refusalsOf } from '../core/branch-traits.ts';
 import { currentConsent } from '../core/consent.ts';
 import type { ControlContext } from '../core/context.ts';

@@ -5,8 +5,8 @@
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { RevertedCommits } from '../branches/merge-records.ts';
-import { formatCommitId } from '../commits/commit-ids.ts';
-import { resolveCommit } from '../commits/resolve-commits.ts';
+import { formatCommitId } from '../history/commit-ids.ts';
+import { resolveCommit } from '../history/resolve-commits.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
 import type { MergeParts } from './merge-parts.ts';

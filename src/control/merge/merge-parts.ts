@@ -3,7 +3,7 @@ import type { Job } from '../../api/jobs/job.ts';
 import type { MergeOutcome, RowMerge, Settlement } from '../../api/row-comparison.ts';
 import type { MergeOptions } from '../../api/v2/merges.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
-import type { CommitRange } from '../commits/resolve-commits.ts';
+import type { CommitRange } from '../history/resolve-commits.ts';
 import type { Consent } from '../core/consent.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
 import type { BranchRow } from '../metadata/metadata.ts';

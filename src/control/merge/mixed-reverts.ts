@@ -2,9 +2,9 @@
 import type { AppliedCommit } from '../../api/follow/state-table.ts';
 import type { MergedTable } from '../../api/row-comparison.ts';
 import { describeSourceCommits } from '../../api/v2/history/commit-text.ts';
-import { formatCommitId } from '../commits/commit-ids.ts';
-import type { CommitRange, MixedEntry } from '../commits/resolve-commits.ts';
-import { commitsBehind, readApplied, sourceCommitAnswer } from '../commits/source-commits.ts';
+import { formatCommitId } from '../history/commit-ids.ts';
+import type { CommitRange, MixedEntry } from '../history/resolve-commits.ts';
+import { commitsBehind, readApplied, sourceCommitAnswer } from '../history/source-commits.ts';
 import type { MergeParts } from './merge-parts.ts';
 
 const NAMED_MAX = 20;

@@ -7,7 +7,7 @@ import type { RevertOptions } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
 import { resolveConflicts } from '../branches/merge-records.ts';
 import { lastScriptFor, noteScript } from '../branches/script-records.ts';
-import { type CommitRange, resolveCommit, resolveTimeRange } from '../commits/resolve-commits.ts';
+import { type CommitRange, resolveCommit, resolveTimeRange } from '../history/resolve-commits.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import { currentConsent, requireAccepted } from '../core/consent.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';

@@ -2,7 +2,7 @@
 import { COMMIT_ITEMS_MAX, type FilteredRange } from '../../api/history/commits.ts';
 import { RANGES_MAX, type RowWriters, type TableWriters } from '../../api/merge/rowless.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
-import { currentHistory, type HistorySource } from '../commits/history-parts.ts';
+import { currentHistory, type HistorySource } from '../history/history-parts.ts';
 import type { PointOfBranch } from '../point-in-time/past-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { rolesOf, type WritingCommit } from './commit-roles.ts';

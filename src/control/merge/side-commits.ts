@@ -4,7 +4,7 @@ import { NO_COMMITS, type SideCommits } from '../../api/history/side-commits.ts'
 import type { MergeSide, RowMerge } from '../../api/row-comparison.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
 import type { MergedPair } from '../branches/merge-records.ts';
-import { currentHistory, type HistorySource } from '../commits/history-parts.ts';
+import { currentHistory, type HistorySource } from '../history/history-parts.ts';
 import type { PointOfBranch } from '../point-in-time/past-branches.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';

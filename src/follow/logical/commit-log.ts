@@ -1,6 +1,6 @@
 /**
  * Collects which rows each commit of the source has changed, within one transaction of the branch. With that, a revert
- * can say which of these commits it undoes (control/commits/source-commits.ts).
+ * can say which of these commits it undoes (control/history/source-commits.ts).
  */
 import type { AppliedCommit, AppliedCommits } from '../../api/follow/state-table.ts';
 

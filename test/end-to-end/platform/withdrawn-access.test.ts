@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { setTimeout } from 'node:timers/promises';
 import type { Client } from 'pg';
-import { uriAtLsn } from '../../../src/api/changed-tables.ts';
+import { uriAtLsn } from '../../../src/api/client/changed-tables.ts';
 import { withTls } from '../../../src/api/client/driver-forms.ts';
 import { cli, type Deployment, send, startDeployment } from './deployment.ts';
 

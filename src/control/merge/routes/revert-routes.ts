@@ -3,7 +3,7 @@ import { countRows } from '../../../api/v2/client-helpers.ts';
 import type { RevertAnswer } from '../../../api/v2/merges.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { formatCount } from '../../../base/format.ts';
-import { formatCommitId } from '../../commits/commit-ids.ts';
+import { formatCommitId } from '../../history/commit-ids.ts';
 import type { Control } from '../../control.ts';
 import { withHistoryGaps } from '../../follow/history-gaps.ts';
 import type { BranchRow } from '../../metadata/metadata.ts';

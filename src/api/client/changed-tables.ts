@@ -2,8 +2,8 @@
  * Summarizes a branch's changes by table, for the command line and the console. It combines the responses of `GET
  * …/changes`, which identify relations by file number, with the names from the branch's catalogs.
  */
-import type { CatalogNames, NamedRelation } from '../postgres/relation-names.ts';
-import type { BlockChanges, ForkChange } from './v2/diffs.ts';
+import type { CatalogNames, NamedRelation } from '../../postgres/relation-names.ts';
+import type { BlockChanges, ForkChange } from '../v2/diffs.ts';
 
 export interface ChangedFiles {
   readonly fromLsn: string;
