@@ -4,7 +4,7 @@ import { enumOf, exactObject, list, record } from './json-schema.ts';
 import type { RouteTable } from './route.ts';
 import { count, flag, text, time } from './values.ts';
 
-/** docs/operations/sick-hosts.md lists the values of `kind`, such as `disk-full` and `network`. */
+/** docs/operations/failures.md lists the values of `kind`, such as `disk-full` and `network`. */
 const nodeProblem = record({ kind: text, problem: text, next_step: text });
 export type NodeProblem = Static<typeof nodeProblem>;
 

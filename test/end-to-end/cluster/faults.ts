@@ -1,4 +1,4 @@
-/** The failures that docs/operations/cluster.md lists, as faults that a test can inject and remove. */
+/** The failures that docs/operations/failures.md lists, as faults that a test can inject and remove. */
 import { rmSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { NodeRole } from '../../../src/api/cluster-options.ts';
