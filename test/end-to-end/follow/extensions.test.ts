@@ -1,5 +1,5 @@
 /**
- * Backs "Move a database with extensions" in docs/guides/extensions.md. One source has all extensions of a build.
+ * Backs "Moving a database" in docs/reference/extensions.md. One source has all extensions of a build.
  * Strata follows it, masks it and takes it over, and each extension must do its job on each resulting branch.
  */
 import assert from 'node:assert/strict';
