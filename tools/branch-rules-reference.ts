@@ -34,7 +34,7 @@ In the API, each branch has \`refused_operations\`. It maps each rejected operat
 \`\`\`
 
 The traits allow every other operation. A request can still fail because of the branch's state, such as a running
-restore, or children that block a deletion. Releases before 0.9.0 omit the field.
+restore, or children that block a deletion.
 
 ## Traits
 
