@@ -28,6 +28,7 @@ import { StrataError } from '../base/errors.ts';
 import { isLoopback } from '../base/net/addresses.ts';
 import { Access } from './access/access.ts';
 import { PersonalLogins } from './access/personal-logins.ts';
+import type { BranchParts } from './branches/branch-parts.ts';
 import { Branches, purgeProject } from './branches/branches.ts';
 import { SchemaBranches } from './branches/schema-branches.ts';
 import { ApiKeys } from './core/api-keys.ts';
@@ -106,13 +107,13 @@ interface ConnectionUriOptions {
 const RETENTION_CONCURRENCY = 16;
 
 export class Control implements WakeService, WalKeys {
-  readonly projects = new Projects(this);
-  readonly deletedProjects = new DeletedProjects(this);
-  readonly imports = new Imports(this);
+  readonly projects: Projects;
+  readonly deletedProjects: DeletedProjects;
+  readonly imports: Imports;
   readonly follows: Follows;
   readonly branches: Branches;
   readonly deletedBranches: DeletedBranches;
-  readonly schemaBranches = new SchemaBranches(this);
+  readonly schemaBranches: SchemaBranches;
   readonly snapshots: Snapshots;
   readonly shards: Shards;
   readonly upgrades: Upgrades;
@@ -124,45 +125,68 @@ export class Control implements WakeService, WalKeys {
   readonly quotaReport: QuotaReport;
   readonly context: ControlContext;
   readonly dueWork: ScheduledJobs;
-  /** Makes each project's calls of the SQL diff functions run one at a time. Keyed by project. */
-  readonly questions = new KeyedMutex();
   readonly pastBranches: PastBranches;
-  readonly mergeRequests = new MergeRequests(this);
-  readonly masks = new MaskedBranches(this);
-  readonly withdrawals = new Withdrawals(this);
+  readonly mergeRequests: MergeRequests;
+  readonly masks: MaskedBranches;
+  readonly withdrawals: Withdrawals;
   readonly idleMonitor: IdleMonitor;
+  readonly #branchParts: BranchParts;
   readonly #reclaimer: SpaceReclaimer;
   readonly #priority: ProductionPriority;
   readonly #pastEndpoints: PastEndpoints;
   readonly #fallback: PrimaryFallback;
   #isClosed = false;
 
+  /** Each feature is given only features that are created before it. */
   private constructor(context: ControlContext, apiKeyFile: string) {
     this.context = context;
     this.operations = context.operations;
-    this.personalLogins = new PersonalLogins(this.context);
-    this.catalog = new Catalog(context);
-    this.endpoints = createEndpoints(context, this.catalog);
-    this.branches = new Branches(context, this.catalog, this.endpoints);
-    this.deletedBranches = new DeletedBranches(this);
-    const { storageQuotas, computeQuotas } = this.endpoints.lifecycle;
-    storageQuotas.purge = (branch) => this.deletedBranches.purge(branch, 'quota');
-    this.quotaReport = new QuotaReport(context.metadata, storageQuotas, computeQuotas);
-    this.snapshots = new Snapshots(this);
     this.apiKeys = new ApiKeys(context.metadata, apiKeyFile, context.now);
-    this.shards = new Shards(this);
-    this.upgrades = new Upgrades(this);
-    this.follows = new Follows(this);
-    this.pastBranches = new PastBranches(this);
-    this.#pastEndpoints = new PastEndpoints(this);
-    this.#fallback = new PrimaryFallback(context, this.endpoints);
+    this.personalLogins = new PersonalLogins(context);
+    const catalog = (this.catalog = new Catalog(context));
+
+    const endpoints = (this.endpoints = createEndpoints(context, catalog));
+    const { storageQuotas, computeQuotas } = endpoints.lifecycle;
+    this.quotaReport = new QuotaReport(context.metadata, storageQuotas, computeQuotas);
+    this.withdrawals = new Withdrawals({ context, catalog, endpoints });
+    this.idleMonitor = new IdleMonitor(context, endpoints);
+    this.#fallback = new PrimaryFallback(context, endpoints);
+
+    const branches = (this.branches = new Branches(context, catalog, endpoints));
+    const branchParts = (this.#branchParts = { context, catalog, endpoints, branches });
+    this.schemaBranches = new SchemaBranches(branchParts);
+    this.snapshots = new Snapshots(branchParts);
+    this.shards = new Shards(branchParts);
+    this.upgrades = new Upgrades(branchParts);
+    this.#reclaimer = new SpaceReclaimer(context, branches);
+    this.deletedBranches = new DeletedBranches({ context, endpoints, branches });
+    storageQuotas.purge = (branch) => this.deletedBranches.purge(branch, 'quota');
+    this.#priority = new ProductionPriority(context, endpoints, this.deletedBranches);
+
+    const projects = (this.projects = new Projects(branchParts));
+    const deletedProjects = (this.deletedProjects = new DeletedProjects({ context, endpoints, branches }));
+    this.imports = new Imports({ context, endpoints, branches, projects, deletedProjects });
+    this.#pastEndpoints = new PastEndpoints({ ...branchParts, projects });
+
+    const pastBranches = (this.pastBranches = new PastBranches({ ...branchParts, projects }));
+    this.masks = new MaskedBranches({ ...branchParts, pastBranches });
+    this.mergeRequests = new MergeRequests({ ...branchParts, pastBranches, projects });
+    this.follows = new Follows({ ...branchParts, pastBranches, projects, deletedProjects });
+    const questionParts = { ...branchParts, pastBranches, questions: new KeyedMutex() };
     context.computes.onQuestion((id, question, signal) =>
-      question.kind === 'nodes' ? this.endpoints.nodes.answer(id) : answerQuestion(this, id, question, signal),
+      question.kind === 'nodes' ? endpoints.nodes.answer(id) : answerQuestion(questionParts, id, question, signal),
     );
+    this.dueWork = this.#scheduleJobs();
+  }
+
+  #scheduleJobs(): ScheduledJobs {
+    const { context, branches } = this;
     const recordDueBuilds = buildRecorder(context, OWN_BUILDS_INTERVAL_MS);
-    this.dueWork = new ScheduledJobs(context.log, {
-      'removal of temporary branches': () => this.branches.temporary.sweep(),
-      'retention of merge bases': every(MERGE_BASES_INTERVAL_MS, context.now, () => pinMergeBases(this)),
+    return new ScheduledJobs(context.log, {
+      'removal of temporary branches': () => branches.temporary.sweep(),
+      'retention of merge bases': every(MERGE_BASES_INTERVAL_MS, context.now, () =>
+        pinMergeBases({ context, branches }),
+      ),
       'removal of deleted projects': () => this.deletedProjects.removeExpired(),
       'removal of deleted branches': () => this.deletedBranches.removeExpired(),
       'deletion of expired snapshots': () => this.snapshots.deleteExpired(),
@@ -176,7 +200,7 @@ export class Control implements WakeService, WalKeys {
       'following of sources': () => this.follows.reconciler.reconcile(),
       'refreshes of masked branches': () => this.masks.look(),
       'alignment of recovered shards': () =>
-        context.operations.attempt('alignment of recovered shards', 0, () => alignRecoveredShards(this)),
+        context.operations.attempt('alignment of recovered shards', 0, () => alignRecoveredShards(this.#branchParts)),
       'recording of builds': () => {
         if (context.config.hasStandbys) context.operations.inBackground('recording of builds', recordDueBuilds());
       },
@@ -184,11 +208,8 @@ export class Control implements WakeService, WalKeys {
         if (context.config.hasStandbys)
           context.operations.inBackground('tracking of own builds', trackOwnBuilds(context));
       }),
-      'removal of unused shards': every(SHARD_SWEEP_INTERVAL_MS, context.now, () => sweepShards(this)),
+      'removal of unused shards': every(SHARD_SWEEP_INTERVAL_MS, context.now, () => sweepShards(this.#branchParts)),
     });
-    this.#reclaimer = new SpaceReclaimer(context, this.branches);
-    this.#priority = new ProductionPriority(context, this.endpoints, this.deletedBranches);
-    this.idleMonitor = new IdleMonitor(context, this.endpoints);
   }
 
   /** Opens the control plane, and creates the password key file and the API key file if they are missing. */
@@ -223,8 +244,9 @@ export class Control implements WakeService, WalKeys {
       await recordBuilds(this.context);
       await trackOwnBuilds(this.context);
     }
-    await recoverJobs(this);
-    await alignRecoveredShards(this);
+    const { schemaBranches, imports, masks, follows } = this;
+    await recoverJobs({ ...this.#branchParts, schemaBranches, imports, masks, follows });
+    await alignRecoveredShards(this.#branchParts);
     // Resend each project's retention period, because a crash may have prevented storage from receiving a change. This
     // runs in the background, because the call for a project without a pageserver blocks until its timeout.
     const projectIds = metadata.all(db.selectFrom('projects').select('id')).map(({ id }) => id);
@@ -238,10 +260,10 @@ export class Control implements WakeService, WalKeys {
     this.#resumeDeletions();
     this.endpoints.lifecycle.temporary.removeUnused();
     this.#removeIncomplete();
-    holdInterruptedCopies(this);
+    holdInterruptedCopies(this.#branchParts);
     this.branches.temporary.sweep();
     this.masks.look();
-    sweepShards(this);
+    sweepShards(this.#branchParts);
     operations.inBackground('recovery of shards', this.shards.monitor.poll());
     for (const row of metadata.all(db.selectFrom('projects').select('id').where('deleted_at', 'is not', null)))
       purgeProject(metadata, row.id);
@@ -468,7 +490,7 @@ export class Control implements WakeService, WalKeys {
       );
     }
     const role = applicationRoleOf(database) ?? database.login_role;
-    await providePassword(this, branch, role);
+    await providePassword(this.#branchParts, branch, role);
     return this.connectionUri(endpoint, role, database.name);
   }
 

@@ -11,10 +11,12 @@ import type { Access } from './access/access.ts';
 import { type Holder, knowledgeOf, type Login } from './access/known-passwords.ts';
 import { mayConnect, nameOfKey, recordKnown } from './access/seen-passwords.ts';
 import { withdrawPassword } from './access/withdrawn-passwords.ts';
-import type { BranchParts } from './branches/branch-parts.ts';
 import { isSessionKey } from './core/api-keys.ts';
 import { requireAccepted, takeIfAccepted } from './core/consent.ts';
+import type { ControlContext } from './core/context.ts';
 import { isProductionHome } from './core/production.ts';
+import type { Catalog } from './endpoints/catalog.ts';
+import type { Endpoints } from './endpoints/endpoints.ts';
 import { isTestBranch } from './endpoints/isolation.ts';
 import type { BranchRow, EndpointRow } from './metadata/metadata.ts';
 import { db } from './metadata/query.ts';
@@ -33,11 +35,17 @@ export interface WithdrawalRequest {
   readonly isRotation?: true;
 }
 
+interface WithdrawalParts {
+  readonly context: ControlContext;
+  readonly catalog: Pick<Catalog, 'hasWithdrawn'>;
+  readonly endpoints: Endpoints;
+}
+
 export class Withdrawals {
-  readonly #parts: BranchParts;
+  readonly #parts: WithdrawalParts;
   readonly #pending = new Set<Promise<void>>();
 
-  constructor(parts: BranchParts) {
+  constructor(parts: WithdrawalParts) {
     this.#parts = parts;
   }
 

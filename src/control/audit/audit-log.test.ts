@@ -7,6 +7,7 @@ import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { World } from '../../../test/harness/fake-world.ts';
 import { addBranch, type Caller, callerOf, team } from '../../../test/harness/team.ts';
 import type { AuditLogEntry } from '../../api/v2/accounts.ts';
+import { KeyedMutex } from '../../base/concurrency/keyed-mutex.ts';
 import { HIDDEN_ERROR } from '../access/access.ts';
 import { answerQuestion } from '../diff/sql-diff-requests.ts';
 import { createApiServer } from '../http/server.ts';
@@ -308,11 +309,13 @@ test('a SQL diff function that reads another branch is recorded, and so is its d
   await using api = new Api();
   const { project, staging } = await team(api);
   const { endpoint } = await addBranch(api, project, { name: 'dev', parent_id: staging.branch });
+  const { context, catalog, endpoints, branches, pastBranches } = api.world.control;
+  const parts = { context, catalog, endpoints, branches, pastBranches, questions: new KeyedMutex() };
   for (const base of ['dev', 'staging', 'main']) {
     const question = { kind: 'rows', database: 'stratadb', branch: null, base } as const;
     // Ignore the error: these test computes cannot compare rows, but the audit entry is stored before the comparison
     // starts.
-    await answerQuestion(api.world.control, endpoint, question, new AbortController().signal).catch(() => {});
+    await answerQuestion(parts, endpoint, question, new AbortController().signal).catch(() => {});
   }
   const entries = (await logOf(api)).filter(({ api_key: key }) => key.name === 'SQL session on dev');
   assert.deepEqual(

@@ -1,4 +1,4 @@
-/** The parts of the control plane that every feature built on branches uses. `Control` provides them. */
+/** The parts of the control plane that every feature built on branches uses. */
 import type { ControlContext } from '../core/context.ts';
 import type { Catalog } from '../endpoints/catalog.ts';
 import type { Endpoints } from '../endpoints/endpoints.ts';

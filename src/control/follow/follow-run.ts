@@ -46,9 +46,9 @@ const EPOCH_CHECK_INTERVAL_MS = 600_000;
 const APPLICATION_INTERVAL_MS = 30_000;
 
 export interface FollowParts extends BranchParts {
-  readonly projects: Projects;
-  readonly deletedProjects: DeletedProjects;
-  readonly pastBranches: PastBranches;
+  readonly projects: Pick<Projects, 'get' | 'insertWith'>;
+  readonly deletedProjects: Pick<DeletedProjects, 'remove'>;
+  readonly pastBranches: Pick<PastBranches, 'use'>;
 }
 
 export class FollowRun {

@@ -37,7 +37,10 @@ export function interruptedCopy(metadata: Metadata, branch: BranchRow, head: Sou
  * Keeps the sweeper from the branches of each interrupted copy, until it resumes, fails or is deleted. Call this before
  * the first sweep of temporary branches.
  */
-export function holdInterruptedCopies({ context: { metadata }, branches }: MaskParts): void {
+export function holdInterruptedCopies({
+  context: { metadata },
+  branches,
+}: Pick<MaskParts, 'context' | 'branches'>): void {
   for (const { branch } of maskedBranches(metadata)) {
     const copy = recordedCopy(metadata, branch.id);
     if (copy === undefined) continue;

@@ -11,7 +11,7 @@ import type { Projects } from '../projects/projects.ts';
 
 /** The parts of the control plane that a merge uses. */
 export interface MergeParts extends DiffParts {
-  readonly projects: Projects;
+  readonly projects: Pick<Projects, 'get'>;
 }
 
 /** The options of a merge: those of the API request, plus internal ones that the control plane adds. */

@@ -10,14 +10,22 @@ import { recoveryMs } from '../projects/deleted-projects.ts';
 import { IS_IN_LIVE_PROJECT } from '../metadata/conditions.ts';
 import { db } from '../metadata/query.ts';
 import { type AutomaticCause, branchDeletion, auditAutomaticChange } from '../audit/automatic-changes.ts';
-import type { BranchParts } from '../branches/branch-parts.ts';
+import type { Branches } from '../branches/branches.ts';
+import type { ControlContext } from '../core/context.ts';
+import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { servingShards, updateShardsOf } from '../metadata/shard-layouts.ts';
 
-export class DeletedBranches {
-  readonly #parts: BranchParts;
+interface DeletedBranchParts {
+  readonly context: ControlContext;
+  readonly branches: Branches;
+  readonly endpoints: Pick<Endpoints, 'records' | 'lifecycle'>;
+}
 
-  constructor(parts: BranchParts) {
+export class DeletedBranches {
+  readonly #parts: DeletedBranchParts;
+
+  constructor(parts: DeletedBranchParts) {
     this.#parts = parts;
   }
 

@@ -10,6 +10,8 @@ import type { Metadata } from '../metadata/metadata.ts';
 import { db, lit, type Query } from '../metadata/query.ts';
 import { isRemoved, ownerOfTimeline, timelinesStartingIn } from '../metadata/conditions.ts';
 
+type PinParts = Pick<BranchParts, 'context' | 'branches'>;
+
 interface Base {
   readonly name: string;
   readonly timeline_id: string;
@@ -125,7 +127,7 @@ function wantedPins(metadata: Metadata, nowMs: number): Base[] {
 const RETRY_MS = 30 * 60_000;
 
 /** Removes the pins that are no longer needed, and creates the missing ones in the background. */
-export function pinMergeBases(parts: BranchParts): void {
+export function pinMergeBases(parts: PinParts): void {
   const { metadata, operations, now } = parts.context;
   const retained = metadata.all(db.selectFrom('branches').selectAll().where('kind', '=', lit('merge_base')));
   const bases = wantedPins(metadata, now());
@@ -139,7 +141,7 @@ export function pinMergeBases(parts: BranchParts): void {
 }
 
 /** Resolves to false if storage no longer retains the base. */
-async function pin({ context, branches }: BranchParts, { name, timeline_id: timelineId, lsn }: Base): Promise<boolean> {
+async function pin({ context, branches }: PinParts, { name, timeline_id: timelineId, lsn }: Base): Promise<boolean> {
   if ((await context.storage.status(timelineId)).oldestLsn > lsn) return false;
   const retained = { name: `base of the next merge of ${name}`, deleted_at: context.now() };
   await branches.createAt({ timelineId, lsn }, { ...retained, kind: 'merge_base', holder: null });

@@ -9,7 +9,9 @@ import { StrataError } from '../../base/errors.ts';
 import { tunable } from '../../base/process/tunable.ts';
 import { db } from '../metadata/query.ts';
 import { auditAutomaticChange, projectRemoval } from '../audit/automatic-changes.ts';
-import type { BranchParts } from '../branches/branch-parts.ts';
+import type { Branches } from '../branches/branches.ts';
+import type { ControlContext } from '../core/context.ts';
+import type { Endpoints } from '../endpoints/endpoints.ts';
 import type { ProjectRow } from '../metadata/metadata.ts';
 
 const RECOVERY_SECONDS = 7 * 86_400;
@@ -19,10 +21,16 @@ export function recoveryMs(): number {
   return 1000 * tunable('RECOVERY_SECONDS', RECOVERY_SECONDS);
 }
 
-export class DeletedProjects {
-  readonly #parts: BranchParts;
+interface DeletedProjectParts {
+  readonly context: ControlContext;
+  readonly branches: Branches;
+  readonly endpoints: Pick<Endpoints, 'records' | 'lifecycle'>;
+}
 
-  constructor(parts: BranchParts) {
+export class DeletedProjects {
+  readonly #parts: DeletedProjectParts;
+
+  constructor(parts: DeletedProjectParts) {
     this.#parts = parts;
   }
 

@@ -17,9 +17,12 @@ import type { DataImportOptions } from '../../api/v2/imports.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import { db, lit } from '../metadata/query.ts';
 import type { DeletedProjects } from './deleted-projects.ts';
+import type { Branches } from '../branches/branches.ts';
+import type { ControlContext } from '../core/context.ts';
+import type { Endpoints } from '../endpoints/endpoints.ts';
 import { newImportId } from '../core/ids.ts';
 import { chooseAmong, knownBuilds } from '../core/pg-builds.ts';
-import type { CreatedProject, ProjectParts } from './projects.ts';
+import type { CreatedProject, Projects } from './projects.ts';
 import type { ImportRow, OperationRow } from '../metadata/metadata.ts';
 
 export type BegunImport = Omit<CreatedProject, 'password'> & { readonly row: ImportRow };
@@ -28,7 +31,13 @@ const FAILED_RETENTION_MS = 24 * 3_600_000;
 const PROGRESS_INTERVAL_MS = 1000;
 const ABANDONED = 'the platform stopped before the import finished, and the import was rolled back: run it again';
 
-type ImportParts = ProjectParts & { readonly deletedProjects: DeletedProjects };
+interface ImportParts {
+  readonly context: ControlContext;
+  readonly branches: Pick<Branches, 'finishCreate'>;
+  readonly endpoints: Pick<Endpoints, 'records' | 'lifecycle'>;
+  readonly projects: Projects;
+  readonly deletedProjects: Pick<DeletedProjects, 'removeUnfinished'>;
+}
 
 export class Imports {
   readonly #parts: ImportParts;

@@ -55,7 +55,7 @@ interface InsertedProject extends Omit<CreatedProject, 'operationIds'> {
 }
 
 export interface ProjectParts extends BranchParts {
-  readonly projects: Projects;
+  readonly projects: Pick<Projects, 'get' | 'update'>;
 }
 
 export class Projects {
