@@ -76,7 +76,7 @@ import { currentLayout } from './metadata/shard-layouts.ts';
 import type { EndpointRow, RoleRow, Metadata } from './metadata/metadata.ts';
 import { Upgrades } from './upgrade/upgrades.ts';
 import { Withdrawals } from './withdrawals.ts';
-import { importAuditFile } from './audit/audit-file.ts';
+import { importAuditFile } from './metadata/migrations/side-files.ts';
 import { buildRecorder, recordBuilds, trackOwnBuilds } from './core/pg-builds.ts';
 
 const OWN_BUILDS_INTERVAL_MS = 30_000;

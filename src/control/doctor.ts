@@ -30,7 +30,7 @@ import { examineReferenceCopies } from './shards/reference-copies.ts';
 import { labelOf } from './metadata/branch-labels.ts';
 import { db, lit } from './metadata/query.ts';
 import { type BranchRow, type EndpointRow, type OperationRow, TEMPORARY_ENDPOINT } from './metadata/metadata.ts';
-import { hasUnknownKind } from './metadata/kinds/branch-kinds.ts';
+import { hasUnknownKind } from './metadata/branch-kinds.ts';
 import type { BranchParts } from './branches/branch-parts.ts';
 
 export const PAGESERVER = 'pageserver';

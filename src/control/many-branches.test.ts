@@ -5,7 +5,7 @@ import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import { Api } from '../../test/clients/control-api.ts';
 import { ApiClient, type EncodedRequest } from '../api/client/api-client.ts';
 import { allBranches, lookUpBranch, lookUpBranchOrDefault, lookUpProjects } from '../api/client/lookup.ts';
-import { MIGRATIONS } from './metadata/migrations.ts';
+import { MIGRATIONS } from './metadata/migrations/schema.ts';
 import { emptyDatabase } from './metadata/postgres-schema.ts';
 import { SqliteStatements } from './metadata/sqlite-statements.ts';
 import { SpaceReclaimer } from './space-reclaimer.ts';

@@ -13,7 +13,7 @@ import { newBranchId, newEndpointId, newProjectId, newTimelineId } from './core/
 import { decodeCursor, encodeCursor } from './core/pagination.ts';
 import { scramVerifier } from '../postgres/auth/passwords.ts';
 import { SecretBox } from './core/secrets.ts';
-import { MIGRATIONS } from './metadata/migrations.ts';
+import { MIGRATIONS } from './metadata/migrations/schema.ts';
 import { Settings } from './metadata/settings.ts';
 import { Metadata, type MetadataChange } from './metadata/metadata.ts';
 import { decideSuspend } from './endpoints/suspend.ts';

@@ -13,7 +13,7 @@ import { rounds, scaled } from '../../test/extent.ts';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';
 import { makeSchemas, openPostgres } from '../../test/open-metadata.ts';
 import { Metadata } from '../control/metadata/metadata.ts';
-import { MIGRATIONS } from '../control/metadata/migrations.ts';
+import { MIGRATIONS } from '../control/metadata/migrations/schema.ts';
 import { emptyDatabase, tablesOf } from '../control/metadata/postgres-schema.ts';
 import { db } from '../control/metadata/query.ts';
 import { Settings } from '../control/metadata/settings.ts';

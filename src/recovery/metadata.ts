@@ -8,7 +8,7 @@ import { renameDurablySync, writeFileDurably } from '../base/disk/durable-file.t
 import { StrataError } from '../base/errors.ts';
 import { applyChanges } from '../control/metadata/changes/change-feed.ts';
 import { STATE_FILE_NAME } from '../control/metadata/metadata.ts';
-import { MIGRATIONS } from '../control/metadata/migrations.ts';
+import { MIGRATIONS } from '../control/metadata/migrations/schema.ts';
 import { emptyDatabase, tablesOf } from '../control/metadata/postgres-schema.ts';
 import { copyDatabase } from '../control/metadata/sqlite-database.ts';
 import type { ObjectStore } from '../object-store/object-store.ts';

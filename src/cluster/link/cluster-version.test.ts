@@ -3,7 +3,7 @@ import { test } from 'node:test';
 import { World } from '../../../test/harness/fake-world.ts';
 import { Settings } from '../../control/metadata/settings.ts';
 import { assertSupported, checkVersion, clusterVersion } from './cluster-version.ts';
-import { MIGRATIONS } from '../../control/metadata/migrations.ts';
+import { MIGRATIONS } from '../../control/metadata/migrations/schema.ts';
 import { emptyDatabase } from '../../control/metadata/postgres-schema.ts';
 import { LINK_VERSIONS } from '../../api/cluster/versions.ts';
 

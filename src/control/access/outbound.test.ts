@@ -2,7 +2,7 @@ import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { addBranch, type Place, team } from '../../../test/harness/team.ts';
-import { MIGRATIONS } from '../metadata/migrations.ts';
+import { MIGRATIONS } from '../metadata/migrations/schema.ts';
 import { emptyDatabase } from '../metadata/postgres-schema.ts';
 
 const NEWS = { database: 'shop', name: 'news', publisher: 'far', slot: 'news' };

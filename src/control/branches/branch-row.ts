@@ -4,7 +4,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { newTimelineId } from '../core/ids.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
-import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
+import { ORDINARY } from '../metadata/branch-kinds.ts';
 
 type RequiredColumn =
   | 'id'

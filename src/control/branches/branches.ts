@@ -64,7 +64,7 @@ import type { BranchRow, EndpointRow, ProjectRow, Metadata } from '../metadata/m
 import { updateProjectVersion } from '../metadata/branch-versions.ts';
 import { uncopiedError } from '../metadata/follows.ts';
 import { TemporaryBranches } from './temporary-branches.ts';
-import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
+import { ORDINARY } from '../metadata/branch-kinds.ts';
 import { requireOneMoment } from './source-moments.ts';
 
 export interface BranchCreateOptions extends BranchCreateRequest {

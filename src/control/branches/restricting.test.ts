@@ -6,7 +6,7 @@ import type { MaskInspection } from '../../api/masker/masker.ts';
 import { StrataError } from '../../base/errors.ts';
 import { isUsedByOutsider } from '../access/outsiders.ts';
 import { isWithdrawnEverywhere } from '../access/withdrawn-passwords.ts';
-import { MIGRATIONS } from '../metadata/migrations.ts';
+import { MIGRATIONS } from '../metadata/migrations/schema.ts';
 import { emptyDatabase } from '../metadata/postgres-schema.ts';
 import { openRowsAdvice } from './restricting.ts';
 

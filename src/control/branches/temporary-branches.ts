@@ -5,7 +5,7 @@
  */
 import type { ControlContext } from '../core/context.ts';
 import { newBranchId } from '../core/ids.ts';
-import type { Purpose } from '../metadata/kinds/branch-kinds.ts';
+import type { Purpose } from '../metadata/branch-kinds.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { db, lit, prepared } from '../metadata/query.ts';
 import { insertBranch, rootTimeline } from './branch-row.ts';

@@ -1,5 +1,5 @@
 /** Defines which branches are *production*. They have priority when a host runs short of disk space or memory. */
-import type { Purpose } from '../metadata/kinds/branch-kinds.ts';
+import type { Purpose } from '../metadata/branch-kinds.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { homeOf } from '../metadata/shard-layouts.ts';
 

@@ -7,7 +7,7 @@ import { test, type TestContext } from 'node:test';
 import { rawSql } from '../../../test/raw-sql.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { insertBranch } from '../branches/branch-row.ts';
-import { MIGRATIONS } from '../metadata/migrations.ts';
+import { MIGRATIONS } from '../metadata/migrations/schema.ts';
 import { earlierMerges } from './earlier-merges.ts';
 import { World } from '../../../test/harness/fake-world.ts';
 import { headOf, MergeGraph } from './merge-graph.ts';

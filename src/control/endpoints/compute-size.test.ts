@@ -6,7 +6,7 @@ import { DatabaseSync } from 'node:sqlite';
 import { test } from 'node:test';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
 import { rawSql } from '../../../test/raw-sql.ts';
-import { MIGRATIONS } from '../metadata/migrations.ts';
+import { MIGRATIONS } from '../metadata/migrations/schema.ts';
 import { type ProjectRow, Metadata } from '../metadata/metadata.ts';
 
 const VERSION_WITHOUT_SIZES = MIGRATIONS.findIndex((migration) => migration.includes('ADD COLUMN size_cu'));

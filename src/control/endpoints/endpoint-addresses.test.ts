@@ -7,7 +7,7 @@ import { test, type TestContext } from 'node:test';
 import { openMetadata } from '../../../test/open-metadata.ts';
 import { rawSql } from '../../../test/raw-sql.ts';
 import { isEndpointAddress } from '../../api/wake.ts';
-import { MIGRATIONS } from '../metadata/migrations.ts';
+import { MIGRATIONS } from '../metadata/migrations/schema.ts';
 import { newEndpointAddress } from './endpoint-addresses.ts';
 import { Metadata } from '../metadata/metadata.ts';
 

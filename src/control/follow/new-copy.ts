@@ -9,7 +9,7 @@ import { updateProjectVersion } from '../metadata/branch-versions.ts';
 import type { BranchRow, FollowRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
 import { DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
-import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
+import { ORDINARY } from '../metadata/branch-kinds.ts';
 import type { BranchParts } from '../branches/branch-parts.ts';
 import { FollowRecords, type NewCopy } from './follow-records.ts';
 import { addLibraries } from './source-libraries.ts';

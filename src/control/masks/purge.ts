@@ -17,7 +17,7 @@ import { db } from '../metadata/query.ts';
 import { maskedBranches, type MaskParts, storedReview, storedRules } from './mask-records.ts';
 import type { MaskedBranches, RefreshOptions } from './masked-branches.ts';
 import { correctedRules, ruleVersions } from './rule-versions.ts';
-import { hasUnknownKind } from '../metadata/kinds/branch-kinds.ts';
+import { hasUnknownKind } from '../metadata/branch-kinds.ts';
 import { isRemoved } from '../metadata/conditions.ts';
 import { restoredIdOf } from '../access/restore-chains.ts';
 

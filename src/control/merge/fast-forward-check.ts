@@ -6,7 +6,7 @@ import { formatLsn } from '../../postgres/lsn.ts';
 import type { FastForwardRecord } from '../branches/merge-records.ts';
 import { areSeparate } from '../endpoints/isolation.ts';
 import type { PointOfBranch } from '../point-in-time/past-branches.ts';
-import type { Purpose } from '../metadata/kinds/branch-kinds.ts';
+import type { Purpose } from '../metadata/branch-kinds.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import type { History } from '../diff/merge-base.ts';
 import type { MergeParts } from './merge-parts.ts';

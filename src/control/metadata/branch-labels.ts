@@ -1,5 +1,5 @@
 /** The labels that users see instead of the names of internal branches. */
-import { type Purpose, PURPOSES } from './kinds/branch-kinds.ts';
+import { type Purpose, PURPOSES } from './branch-kinds.ts';
 import { homeOf, isShard, shardNameOf } from './shard-layouts.ts';
 import type { BranchRow, Metadata } from './metadata.ts';
 

@@ -3,7 +3,7 @@ import { type Expression, expressionBuilder, sql, type SqlBool } from 'kysely';
 import { db, lit, type Parameter, prepared } from './query.ts';
 import { type BranchRow, TEMPORARY_ENDPOINT } from './metadata.ts';
 import type { Tables } from './tables.ts';
-import type { BranchKind } from './kinds/branch-kinds.ts';
+import type { BranchKind } from './branch-kinds.ts';
 
 export type Condition = Expression<SqlBool>;
 

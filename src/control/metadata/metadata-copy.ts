@@ -11,7 +11,7 @@
 import { closeSync, fsyncSync, openSync } from 'node:fs';
 import { DatabaseSync } from 'node:sqlite';
 import { newLeftoverSlot } from './follows.ts';
-import { ORDINARY } from './kinds/branch-kinds.ts';
+import { ORDINARY } from './branch-kinds.ts';
 import { db, lit } from './query.ts';
 import type { Shard } from './shard-layouts.ts';
 import { SqliteStatements } from './sqlite-statements.ts';

@@ -15,7 +15,7 @@ import { MARK, MOMENTS, type Relay } from '../../../test/cutting-relay.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { makeSchemas, openPostgres } from '../../../test/open-metadata.ts';
 import { rawSql } from '../../../test/raw-sql.ts';
-import { MIGRATIONS } from './migrations.ts';
+import { MIGRATIONS } from './migrations/schema.ts';
 import { Metadata } from './metadata.ts';
 
 /** The oldest version of the metadata schema that could be stored in Postgres. */

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import type { Generated } from 'kysely';
-import { MIGRATIONS } from './migrations.ts';
+import { MIGRATIONS } from './migrations/schema.ts';
 import { emptyDatabase } from './postgres-schema.ts';
 import type { Tables } from './tables.ts';
 

@@ -9,9 +9,9 @@ import type { JobKind, OperationAction } from '../../api/jobs/job-kinds.ts';
 import type { ApiKeyScope, ProjectRole } from '../../api/access/policy.ts';
 import type { NodeRole } from '../../api/cluster-options.ts';
 import type { FollowMethod } from '../../api/follow/follower.ts';
-import type { HistoryTables } from './history-tables.ts';
+import type { HistoryTables } from './audit-and-usage/tables.ts';
 import type { MergeRequestStatus } from '../../api/v2/merges.ts';
-import type { BranchKind } from './kinds/branch-kinds.ts';
+import type { BranchKind } from './branch-kinds.ts';
 
 export interface Tables extends HistoryTables {
   readonly projects: ProjectsTable;

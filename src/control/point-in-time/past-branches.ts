@@ -10,7 +10,7 @@ import type { ProjectParts } from '../projects/projects.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { currentLayout, servingShards } from '../metadata/shard-layouts.ts';
 import { NEVER_SUSPEND } from '../endpoints/suspend.ts';
-import type { Purpose } from '../metadata/kinds/branch-kinds.ts';
+import type { Purpose } from '../metadata/branch-kinds.ts';
 import type { TemporaryScope } from '../branches/temporary-branches.ts';
 
 const CACHE_TTL_MS = 60_000;

@@ -32,7 +32,7 @@ import type { ControlConfig, ControlContext } from '../core/context.ts';
 import { replicaOf } from '../endpoints/replicas.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { formatTimestampMs, formatTimestampUs } from '../core/timestamps.ts';
-import { hasUnknownKind } from '../metadata/kinds/branch-kinds.ts';
+import { hasUnknownKind } from '../metadata/branch-kinds.ts';
 import type { Layout } from '../metadata/shard-layouts.ts';
 
 export const REGION_ID = 'local';

@@ -30,7 +30,7 @@ import { exchangeHidden, type RestoredBranch } from '../point-in-time/restores.t
 import type { BranchRow, ProjectRow } from '../metadata/metadata.ts';
 import { chooseMethod, lossesOf, rejection, type Upgrade, warningsOf } from './upgrade-plan.ts';
 import { UpgradedCopies, type UpgradedCopy } from './upgraded-copies.ts';
-import { ORDINARY } from '../metadata/kinds/branch-kinds.ts';
+import { ORDINARY } from '../metadata/branch-kinds.ts';
 import { type BuildChange, planBuildChange } from './build-differences.ts';
 import { secretsOf } from '../endpoints/isolation.ts';
 import { requireOneMoment } from '../branches/source-moments.ts';

@@ -15,7 +15,7 @@ import { join } from 'node:path';
 import { fsyncDirectory, writeFileDurably } from '../../base/disk/durable-file.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { PostgresLocation } from '../../control/metadata/leadership.ts';
-import { MIGRATIONS } from '../../control/metadata/migrations.ts';
+import { MIGRATIONS } from '../../control/metadata/migrations/schema.ts';
 import { withDefaults } from '../../pg-tools/source/connection-defaults.ts';
 import { readConnectionString } from '../../pg-tools/source/connection-string.ts';
 import { parameterForLibpq } from '../../pg-tools/source/libpq.ts';

@@ -9,7 +9,7 @@ import { BUILD_ORIGINS } from '../../api/settings/pg-builds.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
 import { insertBranch } from '../../control/branches/branch-row.ts';
 import { newBranchId, newProjectId } from '../../control/core/ids.ts';
-import { ORDINARY, type Purpose } from '../../control/metadata/kinds/branch-kinds.ts';
+import { ORDINARY, type Purpose } from '../../control/metadata/branch-kinds.ts';
 import type { BranchRow, ProjectRow } from '../../control/metadata/metadata.ts';
 import { db } from '../../control/metadata/query.ts';
 import { Settings } from '../../control/metadata/settings.ts';

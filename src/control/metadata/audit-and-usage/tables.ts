@@ -1,6 +1,6 @@
 /** The metadata tables of the audit log and the consumption history (tables.ts). */
 import type { Generated } from 'kysely';
-import type { AuditKind } from '../../api/access/audit-kinds.ts';
+import type { AuditKind } from '../../../api/access/audit-kinds.ts';
 
 export interface HistoryTables {
   readonly audit_entries: AuditEntriesTable;

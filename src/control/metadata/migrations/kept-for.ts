@@ -5,7 +5,7 @@
  * backup and a moved database all begin by opening it.
  */
 import assert from 'node:assert/strict';
-import { hasUnknownKind, ORDINARY } from './branch-kinds.ts';
+import { hasUnknownKind, ORDINARY } from '../branch-kinds.ts';
 import type { MetadataDatabase } from '../metadata-database.ts';
 import type { Tables } from '../tables.ts';
 

@@ -1,8 +1,8 @@
 /** Imports `audit.db`, the file in which releases before 0.5.0 stored the audit log of each control plane. */
-import { type AuditRow, storable } from '../core/audit-log.ts';
-import type { ControlContext } from '../core/context.ts';
-import { importSideFile } from '../core/side-file.ts';
-import { db, lit, queryBuilder } from '../metadata/query.ts';
+import { type AuditRow, storable } from '../../core/audit-log.ts';
+import type { ControlContext } from '../../core/context.ts';
+import { importSideFile } from '../../core/side-file.ts';
+import { db, lit, queryBuilder } from '../query.ts';
 
 type FileEntry = Omit<AuditRow, 'id' | 'sequence' | 'kind' | 'user_id' | 'user_name' | 'count' | 'last_at'>;
 

@@ -8,10 +8,10 @@ import { makeSchemas, openPostgres } from '../../../../test/open-metadata.ts';
 import { copyMetadata } from '../metadata-copy.ts';
 import type { MetadataDatabase } from '../metadata-database.ts';
 import { Metadata } from '../metadata.ts';
-import { MIGRATIONS } from '../migrations.ts';
+import { MIGRATIONS } from './schema.ts';
 import { rawSql } from '../../../../test/raw-sql.ts';
 import { SqliteDatabase } from '../sqlite-database.ts';
-import { ORDINARY } from './branch-kinds.ts';
+import { ORDINARY } from '../branch-kinds.ts';
 
 const SCHEMAS = { '0.7.1': 44, '0.8.0': 48 };
 /** The schemas of earlier releases, which never share a database with this one. 0.1.0 had no internal branches. */
