@@ -68,7 +68,8 @@ import { PrimaryFallback } from './scaling/primary-fallback.ts';
 import { Shards } from './shards/shards.ts';
 import { sweepShards } from './shards/sweep.ts';
 import { SpaceReclaimer } from './space-reclaimer.ts';
-import { fillBranchVersions } from './metadata/branch-versions.ts';
+import { convertAtStart } from './metadata/migrations/at-start.ts';
+import { buildRecorder, recordBuilds } from './metadata/migrations/builds.ts';
 import { IS_SHARD } from './metadata/conditions.ts';
 import { db, lit } from './metadata/query.ts';
 import { clusterVersionObstacle, Settings } from './metadata/settings.ts';
@@ -76,8 +77,7 @@ import { currentLayout } from './metadata/shard-layouts.ts';
 import type { EndpointRow, RoleRow, Metadata } from './metadata/metadata.ts';
 import { Upgrades } from './upgrade/upgrades.ts';
 import { Withdrawals } from './withdrawals.ts';
-import { importAuditFile } from './metadata/migrations/side-files.ts';
-import { buildRecorder, recordBuilds, trackOwnBuilds } from './core/pg-builds.ts';
+import { trackOwnBuilds } from './core/pg-builds.ts';
 
 const OWN_BUILDS_INTERVAL_MS = 30_000;
 /** Checking for merge bases to pin once a minute is enough, because retention periods are measured in hours. */
@@ -222,9 +222,7 @@ export class Control implements WakeService, WalKeys {
     const context = { ...agent, metadata, audit, storage, operations, secrets, disk, ownership, config, now, log };
     const control = new Control(context, join(dataDirectory, API_KEY_FILE_NAME));
     control.apiKeys.ensureFileKey(config.hasStandbys);
-    control.catalog.invalidateOldRevision();
-    fillBranchVersions(metadata);
-    importAuditFile(join(dataDirectory, 'audit.db'), context);
+    convertAtStart(dataDirectory, context);
     return control;
   }
 

@@ -6,7 +6,7 @@ import { JOB_KINDS, type JobKind } from '../api/jobs/job-kinds.ts';
 import type { BranchParts } from './branches/branch-parts.ts';
 import type { SchemaBranches } from './branches/schema-branches.ts';
 import type { Follows } from './follow/follows.ts';
-import { finishRestore, unfinishedRestore } from './point-in-time/restores.ts';
+import { finishRestore } from './point-in-time/restores.ts';
 import type { MaskedBranches } from './masks/masked-branches.ts';
 import type { OperationRow } from './metadata/metadata.ts';
 import type { Imports } from './projects/imports.ts';
@@ -78,23 +78,18 @@ export async function recoverJobs(parts: RecoveryParts): Promise<void> {
   for (const row of rows.toSorted((a, b) => rank(a) - rank(b))) {
     try {
       if (row.cancelled_at !== null) operations.job(row.id).cancel();
-      await RECOVERIES[kindOf(parts, row)](parts, row);
+      await RECOVERIES[kindOf(row)](parts, row);
     } catch (error) {
       log.error({ err: error, operation: row.id }, 'could not resume an interrupted operation');
     }
   }
 }
 
-/** Releases before 0.9.0 stored only the action. */
-function kindOf(parts: RecoveryParts, { id, kind, action, branch_id: branchId }: OperationRow): JobKind {
-  const { metadata } = parts.context;
+/** An operation of a later release can have an unknown kind. Its action then selects the recovery. */
+function kindOf({ kind, action }: OperationRow): JobKind {
   if (kind !== null && kind in JOB_KINDS) return kind;
-  if (metadata.byId('masked_branches', branchId)?.operation_id === id) return 'mask_refresh';
   if (action === 'import_data') return 'directory_import';
-  if (action === 'apply_schema_from_branch') return 'merge';
-  if (action !== 'create_branch') return action;
-  if (unfinishedRestore(metadata, branchId!) !== undefined) return 'restore';
-  return metadata.byId('branches', branchId)?.init_source === 'schema-only' ? 'schema_copy' : action;
+  return action === 'apply_schema_from_branch' ? 'merge' : action;
 }
 
 function fail(how: string): Recovery {

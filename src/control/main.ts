@@ -56,7 +56,7 @@ export class ControlRole {
     control.endpoints.lifecycle.sizes = sizes;
     this.#autoscaler = new Autoscaler(control.context, control.endpoints);
     cleanup.add(() => this.#autoscaler.close());
-    this.#consumption = Consumption.open(join(dataDirectory, 'consumption.db'), control.context);
+    this.#consumption = new Consumption(control.context);
     cleanup.add(() => this.#consumption.close());
     this.#accounts = new Accounts(control, accounts);
   }

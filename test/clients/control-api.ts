@@ -98,7 +98,7 @@ export class Api implements AsyncDisposable {
 
   /** Opens the database of resource consumption records. Call it again after restarting the fake control plane. */
   countConsumption(): Consumption {
-    return Consumption.open(join(this.world.dataDirectory, 'consumption.db'), this.world.control.context);
+    return new Consumption(this.world.control.context);
   }
 
   async call(

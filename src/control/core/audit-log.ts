@@ -12,6 +12,7 @@
 import { randomUUID } from 'node:crypto';
 import type { DiskMonitor } from '../../base/disk/disk-monitor.ts';
 import type { Logger } from '../../base/log.ts';
+import { storable } from '../metadata/audit-and-usage/writes.ts';
 import type { Metadata, MetadataChange, Row } from '../metadata/metadata.ts';
 import { db, lit } from '../metadata/query.ts';
 import { Settings } from '../metadata/settings.ts';
@@ -274,13 +275,4 @@ export class AuditLog {
     this.#metadata.insert('audit_entries', row);
     this.#log.info({ audit: row }, 'audit');
   }
-}
-
-export function storable<Entry extends AuditEntry>(entry: Entry): Entry {
-  return Object.fromEntries(Object.entries(entry).map(([name, value]) => [name, printable(value)])) as Entry;
-}
-
-/** Replaces the control characters that a client can put in a text. Postgres rejects NUL, and terminals obey others. */
-export function printable(value: unknown): unknown {
-  return typeof value === 'string' ? value.replace(/(?!\n)\p{Cc}/gu, '\uFFFD').toWellFormed() : value;
 }

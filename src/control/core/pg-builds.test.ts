@@ -3,7 +3,9 @@ import { test } from 'node:test';
 import { World } from '../../../test/harness/fake-world.ts';
 import type { PgBuild } from '../../api/settings/pg-builds.ts';
 import { planBuildChange } from '../upgrade/build-differences.ts';
-import { buildRecorder, replaceBuild, trackOwnBuilds } from './pg-builds.ts';
+import { replaceBuild } from '../metadata/branch-versions.ts';
+import { buildRecorder } from '../metadata/migrations/builds.ts';
+import { trackOwnBuilds } from './pg-builds.ts';
 
 test('a build whose directory is gone is replaced only by one with its ICU, its LZ4 and its fixes', async () => {
   await using world = new World();

@@ -8,7 +8,7 @@ import {
   type PgBuild,
 } from '../../api/settings/pg-builds.ts';
 import { StrataError } from '../../base/errors.ts';
-import type { Metadata } from '../metadata/metadata.ts';
+import { replaceBuild } from '../metadata/branch-versions.ts';
 import { db } from '../metadata/query.ts';
 import { Settings } from '../metadata/settings.ts';
 import type { ControlContext } from './context.ts';
@@ -70,48 +70,6 @@ export function chooseAmong(
     `Postgres ${pgVersion} has no build ${JSON.stringify(requested)} (available: ${names.join(', ') || 'none'}): ` +
       (steps.get(requested) || 'choose one that "strata builds" lists'),
   );
-}
-
-/**
- * Gives each branch of an earlier release the build that runs it now, so that it stays there when the options of the
- * start change. A branch keeps no build while the agents of a cluster disagree.
- */
-export async function recordBuilds(context: Context): Promise<void> {
-  const { metadata } = context;
-  for (const pgVersion of majorsWithoutBuild(metadata)) {
-    const build = (await offeredBuilds(context, pgVersion)).find(({ isFallback }) => isFallback);
-    if (build !== undefined) replaceBuild(metadata, pgVersion, null, build.name);
-  }
-}
-
-/**
- * Returns a function that records builds in each round of a cluster's scheduled jobs. It does so as soon as an agent
- * answers. If branches then remain without a build, it asks again only after `intervalMs`.
- */
-export function buildRecorder(context: Context & Pick<ControlContext, 'now'>, intervalMs: number): () => Promise<void> {
-  const isDone = (): boolean => majorsWithoutBuild(context.metadata).length === 0;
-  let dueMs = 0;
-  return async () => {
-    if (context.now() < dueMs || isDone()) return;
-    dueMs = context.now() + intervalMs;
-    const hasAnswer = (await offeredBuilds(context)).length > 0;
-    if (hasAnswer) await recordBuilds(context);
-    if (!hasAnswer || isDone()) dueMs = 0;
-  };
-}
-
-export function majorsWithoutBuild(metadata: Metadata): number[] {
-  const unrecorded = db.selectFrom('branches').select('pg_version').distinct().where('pg_build', 'is', null);
-  return metadata.all(unrecorded).map((row) => row.pg_version);
-}
-
-export function replaceBuild(metadata: Metadata, pgVersion: number, from: string | null, to: string): void {
-  metadata.transaction(() => {
-    for (const table of ['branches', 'projects'] as const) {
-      const rows = db.updateTable(table).where('pg_version', '=', pgVersion).where('pg_build', 'is', from);
-      metadata.run(rows.set({ pg_build: to }));
-    }
-  });
 }
 
 type BuildFacts = Pick<PgBuild, 'fullVersion' | 'libraries' | 'features'>;

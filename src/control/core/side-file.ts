@@ -56,27 +56,6 @@ export class SideFile {
   }
 }
 
-/**
- * Passes a file of an earlier release to `importRows`, and then renames it to `<path>.imported`. Does nothing if there
- * is no such file. After a failure or a crash, the next start tries again, so `importRows` must be idempotent.
- */
-export function importSideFile(path: string, log: Logger, importRows: (file: SqliteStatements) => void): void {
-  if (!existsSync(path)) return;
-  try {
-    const database = new DatabaseSync(path);
-    try {
-      importRows(new SqliteStatements(database));
-    } finally {
-      // Closing the database moves the contents of its -wal file into the file itself.
-      database.close();
-    }
-    renameSync(path, `${path}.imported`);
-    log.info({ path }, 'imported a file of an earlier release into the metadata database');
-  } catch (error) {
-    log.error({ err: error, path }, 'could not import a file of an earlier release; the next start will try again');
-  }
-}
-
 function openOrReplace(path: string, kind: SideFileKind, log: Logger): DatabaseSync {
   try {
     return open(path, kind);

@@ -10,12 +10,7 @@
  * Strata and left alone. A project can also opt out of storing passwords.
  */
 import { expressionBuilder } from 'kysely';
-import {
-  type CatalogSpec,
-  type ClusterCatalog,
-  type InheritedSecrets,
-  PRIVILEGES_REVISION,
-} from '../../api/control.ts';
+import { type CatalogSpec, type ClusterCatalog, type InheritedSecrets } from '../../api/control.ts';
 import { StrataError } from '../../base/errors.ts';
 import { DISCARDED_VERIFIER, isDiscarded, newPassword, scramVerifier } from '../../postgres/auth/passwords.ts';
 import { mayBeSetWithSql, recordFormerPassword, withdrawUnread } from '../access/known-passwords.ts';
@@ -25,7 +20,6 @@ import { DEFAULT_ROLE_NAME } from '../core/identifiers.ts';
 import { PasswordTrace } from '../core/password-trace.ts';
 import { applicationOf, lastFollowOf } from '../metadata/follows.ts';
 import { db, lit, type Parameter, prepared } from '../metadata/query.ts';
-import { Settings } from '../metadata/settings.ts';
 import type { BranchRow, DatabaseRow, RoleRow } from '../metadata/metadata.ts';
 import { retainedShards } from '../metadata/shard-layouts.ts';
 import type { Tables } from '../metadata/tables.ts';
@@ -433,20 +427,6 @@ export class Catalog {
         .where('branch_id', '=', branch.id)
         .where('name', '=', role.name),
     );
-  }
-
-  /**
-   * If `PRIVILEGES_REVISION` has changed, marks the roles and databases of every branch as unread. Each branch's next
-   * compute start then applies the new privileges. Call it before any compute starts.
-   */
-  invalidateOldRevision(): void {
-    const { metadata } = this.#context;
-    const settings = new Settings(metadata);
-    if (settings.get('rights-revision') === String(PRIVILEGES_REVISION)) return;
-    metadata.transaction(() => {
-      metadata.run(db.updateTable('branches').set({ catalog_is_seen: 0 }));
-      settings.set('rights-revision', String(PRIVILEGES_REVISION));
-    });
   }
 
   /**

@@ -4,7 +4,7 @@
  */
 import type { BranchPoint } from '../../api/control.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
-import { db, lit } from './query.ts';
+import { db } from './query.ts';
 import type { BranchRow, Metadata } from './metadata.ts';
 
 /**
@@ -36,18 +36,11 @@ export function updateProjectVersion(metadata: Metadata, branchId: string): void
   if (branch.is_default === 1) metadata.update('projects', branch.project_id, postgresOf(branch));
 }
 
-/**
- * Sets the Postgres version of each branch that has none to the version of its project. During a rolling upgrade of
- * Strata, a control plane of the older release (cluster version 5) creates branches without a version.
- */
-export function fillBranchVersions(metadata: Metadata): void {
-  if (!metadata.has(db.selectFrom('branches').select('id').where('pg_version', '=', lit(0)))) return;
-  metadata.run(
-    db
-      .updateTable('branches')
-      .set('pg_version', (eb) =>
-        eb.selectFrom('projects').select('projects.pg_version').whereRef('projects.id', '=', 'branches.project_id'),
-      )
-      .where('pg_version', '=', lit(0)),
-  );
+export function replaceBuild(metadata: Metadata, pgVersion: number, from: string | null, to: string): void {
+  metadata.transaction(() => {
+    for (const table of ['branches', 'projects'] as const) {
+      const rows = db.updateTable(table).where('pg_version', '=', pgVersion).where('pg_build', 'is', from);
+      metadata.run(rows.set({ pg_build: to }));
+    }
+  });
 }

@@ -148,7 +148,7 @@ export function exchangeHidden(
 }
 
 /** Returns the unfinished restore for which the given backup branch is being created, if any. */
-export function unfinishedRestore(metadata: Metadata, backupId: string): RestoreRow | undefined {
+function unfinishedRestore(metadata: Metadata, backupId: string): RestoreRow | undefined {
   return metadata.get(
     db.selectFrom('restores').selectAll().where('backup_id', '=', backupId).where('restored_at', 'is', null),
   );

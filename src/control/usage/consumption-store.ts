@@ -5,16 +5,14 @@
  *
  * Invariant: a timeline's metered LSN is saved in the same transaction as its WAL bytes, so each byte counts once.
  */
-import { sql } from 'kysely';
 import type { ControlContext } from '../core/context.ts';
-import { importSideFile } from '../core/side-file.ts';
+import { addConsumption, chunksOf } from '../metadata/audit-and-usage/writes.ts';
 import type { Metadata, Row } from '../metadata/metadata.ts';
-import { db, lit, queryBuilder } from '../metadata/query.ts';
+import { db, lit } from '../metadata/query.ts';
 
 export type ConsumptionRow = Row<'consumption_periods'>;
 export type ConsumptionUnit = ConsumptionRow['unit'];
 export type Usage = { -readonly [Name in keyof typeof NOTHING_USED]: number };
-type MeteredLsn = Row<'consumption_lsns'>;
 
 export interface ProjectUsage {
   readonly total: Usage;
@@ -34,7 +32,6 @@ const DAY_MS = 24 * HOUR_MS;
 /** How long hourly, daily and monthly rows are retained. This is slightly longer than Neon's API allows querying. */
 const RETENTION_MS = { hour: 8 * DAY_MS, day: 62 * DAY_MS, month: 400 * DAY_MS } as const;
 const UNITS = Object.keys(RETENTION_MS) as ConsumptionUnit[];
-const ROWS_PER_STATEMENT = 300;
 
 const PERIODS = db.selectFrom('consumption_periods').selectAll();
 const BEGINNINGS = db.selectFrom('consumption_beginnings').select('at');
@@ -87,7 +84,7 @@ export class ConsumptionStore {
     const lsns = [...this.#unsavedLsns].map((id) => ({ timeline_id: id, lsn: this.#lsns.get(id)! }));
     metadata.transaction(() => {
       if (!this.#isBeginningSaved) metadata.insert('consumption_beginnings', { at: this.begunAtMs });
-      write(metadata, [...this.#unsavedRows.values()], lsns);
+      addConsumption(metadata, [...this.#unsavedRows.values()], lsns);
     });
     this.#isBeginningSaved = true;
     this.#unsavedRows.clear();
@@ -159,24 +156,6 @@ export class ConsumptionStore {
   }
 }
 
-/**
- * Imports `consumption.db`, the file in which releases before 0.5.0 stored the usage that each control plane metered.
- * The file's usage is added to the stored usage. Its time of creation marks it as imported, in the same transaction.
- */
-export function importConsumptionFile(path: string, { metadata, log }: ControlContext): void {
-  const fileDb = queryBuilder<{ consumption: ConsumptionRow; metered_wal: MeteredLsn; beginning: { at: number } }>();
-  importSideFile(path, log, (file) => {
-    const [beginning] = file.all(fileDb.selectFrom('beginning').select('at'));
-    if (beginning === undefined || metadata.has(BEGINNINGS.where('at', '=', beginning.at))) return;
-    const rows = file.all(fileDb.selectFrom('consumption').selectAll());
-    const lsns = file.all(fileDb.selectFrom('metered_wal').selectAll());
-    metadata.transaction(() => {
-      metadata.insert('consumption_beginnings', beginning);
-      write(metadata, rows, lsns);
-    });
-  });
-}
-
 /** Returns the start of the UTC hour, day or month that contains `timeMs`. */
 export function startOf(unit: ConsumptionUnit, timeMs: number): number {
   if (unit !== 'month') return timeMs - (timeMs % (unit === 'hour' ? HOUR_MS : DAY_MS));
@@ -205,46 +184,6 @@ function mergeInto<Value extends Usage>(map: Map<string, Value>, key: string, us
   map.set(key, { ...sum, stored_bytes: Math.max(known.stored_bytes, used.stored_bytes) });
 }
 
-/**
- * Adds the usage in `rows` to the usage in the metadata database, combining values as `mergeInto` does. Also advances
- * the stored LSNs, up to which WAL has been metered.
- */
-function write(metadata: Metadata, rows: readonly ConsumptionRow[], lsns: readonly MeteredLsn[]): void {
-  const sum = (column: keyof Usage) =>
-    sql<number>`${sql.ref(`consumption_periods.${column}`)} + ${sql.ref(`excluded.${column}`)}`;
-  const greatest = (table: string, column: string) => {
-    const [known, added] = [sql.ref(`${table}.${column}`), sql.ref(`excluded.${column}`)];
-    return sql<number>`case when ${known} > ${added} then ${known} else ${added} end`;
-  };
-  for (const some of chunksOf(rows)) {
-    metadata.run(
-      db
-        .insertInto('consumption_periods')
-        .values(some)
-        .onConflict((conflict) =>
-          conflict.columns(['project_id', 'unit', 'start', 'branch_id']).doUpdateSet({
-            active_ms: sum('active_ms'),
-            compute_ms: sum('compute_ms'),
-            written_bytes: sum('written_bytes'),
-            stored_byte_hours: sum('stored_byte_hours'),
-            stored_bytes: greatest('consumption_periods', 'stored_bytes'),
-          }),
-        ),
-    );
-  }
-  for (const some of chunksOf(lsns)) {
-    const lsn = greatest('consumption_lsns', 'lsn');
-    const insert = db.insertInto('consumption_lsns').values(some);
-    metadata.run(insert.onConflict((conflict) => conflict.column('timeline_id').doUpdateSet({ lsn })));
-  }
-}
-
 function keyOf({ project_id: projectId, unit, start, branch_id: branchId }: ConsumptionRow): string {
   return `${projectId} ${unit} ${start} ${branchId}`;
-}
-
-function* chunksOf<Item>(items: readonly Item[]): Generator<Item[]> {
-  for (let first = 0; first < items.length; first += ROWS_PER_STATEMENT) {
-    yield items.slice(first, first + ROWS_PER_STATEMENT);
-  }
 }

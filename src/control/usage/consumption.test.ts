@@ -4,6 +4,7 @@ import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
 import { test } from 'node:test';
 import { Api, type Json } from '../../../test/clients/control-api.ts';
+import { convertAtStart } from '../metadata/migrations/at-start.ts';
 
 const MINUTE = 60_000;
 const HOUR = 60 * MINUTE;
@@ -164,6 +165,7 @@ test('the usage file of each older control plane is imported only once, even aft
       CREATE TABLE beginning AS SELECT ${begunAtMs} AS at`);
   };
   const usage = async () => {
+    convertAtStart(world.dataDirectory, world.control.context);
     const consumption = api.countConsumption();
     await consumption.measure(id);
     const { active_ms: active, written_bytes: written, stored_bytes: stored } = consumption.thisMonth(id);

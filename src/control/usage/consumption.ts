@@ -23,7 +23,6 @@ import {
   type ConsumptionUnit,
   endOf,
   HOUR_MS,
-  importConsumptionFile,
   NOTHING_USED,
   startOf,
   type Usage,
@@ -81,21 +80,13 @@ export class Consumption {
   readonly #timers: NodeJS.Timeout[] = [];
   #measuring: Promise<void> | undefined;
 
-  private constructor(context: ControlContext) {
+  /** Creates the usage meter, which tracks computes from then on. Call it before any compute starts. */
+  constructor(context: ControlContext) {
     this.#context = context;
     this.#store = new ConsumptionStore(context);
     this.#openedAtMs = context.now();
     for (const { id } of this.#endpoints()) this.#running.set(id, undefined);
     this.#stopWatching = context.metadata.watch((changes) => this.#noteChanges(changes));
-  }
-
-  /**
-   * Creates the usage meter, which tracks computes from then on. Call it before any compute starts. `path` is the file
-   * in which earlier releases stored usage, and is imported if it exists.
-   */
-  static open(path: string, context: ControlContext): Consumption {
-    importConsumptionFile(path, context);
-    return new Consumption(context);
   }
 
   start(): void {

@@ -1,7 +1,8 @@
 /** API routes that read the audit log and set its retention period. Neon's API has no equivalent. */
 import type { AuditLogEntry } from '../../../api/v2/accounts.ts';
 import { type Access, HIDDEN_ERROR } from '../../access/access.ts';
-import { type AuditFilter, type AuditRow, printable } from '../../core/audit-log.ts';
+import type { AuditFilter, AuditRow } from '../../core/audit-log.ts';
+import { printable } from '../../metadata/audit-and-usage/writes.ts';
 import { decodeCursor, encodeCursor } from '../../core/pagination.ts';
 import { formatTimestampMs } from '../../core/timestamps.ts';
 import type { ApiScope } from '../../routes/serve.ts';

@@ -1,8 +1,9 @@
 /**
- * Compatibility with releases before 0.9.0, which have the column `branches.kept_for` instead of a kind and a holder.
- * Such a control plane can lead again until a rolling upgrade is finalized. So every write of a kind also sets
- * `kept_for`, and opening the metadata adopts what the other release wrote. A new leader, a migration, a restored
- * backup and a moved database all begin by opening it.
+ * Releases before 0.9.0 have the column `branches.kept_for` instead of a kind and a holder. Opening the metadata
+ * converts it. A new leader, a migration, a restored backup and a moved database all begin by opening it.
+ *
+ * Every write of a kind also sets `kept_for`, because 0.19.0 compares the two, and can lead a cluster until its rolling
+ * upgrade is finalized.
  */
 import assert from 'node:assert/strict';
 import { hasUnknownKind, ORDINARY } from '../branch-kinds.ts';
