@@ -1,5 +1,8 @@
 /** Builds SQL text in which user-supplied names and values are safely quoted. */
+import { hash } from 'node:crypto';
 import { escapeIdentifier, escapeLiteral } from 'pg';
+
+const DIGEST_LENGTH = 32;
 
 /** Quotes and joins the parts of a name, as in `"schema"."table"`. */
 export function quoteName(...names: readonly string[]): string {
@@ -82,9 +85,22 @@ function settingValue(name: string, value: string): string {
   return names.map((each) => escapeLiteral(each.replace(/^"(.*)"$/s, '$1').replaceAll('""', '"'))).join(', ');
 }
 
-/** Returns SQL for a hash of a text, in any encoding. It replaces `md5()`, which fails in FIPS mode. */
+/**
+ * Returns the hash for checksums and comparisons: the first 128 bits of SHA-256, in hexadecimal. It replaces MD5, which
+ * fails in FIPS mode. In a UTF8 database, `digestSql` has the same result.
+ */
+export function digestOf(text: string): string {
+  return hash('sha256', text).slice(0, DIGEST_LENGTH);
+}
+
+/** Returns SQL for the digest of a text. The text need not be valid in the database's encoding. */
 export function digestSql(text: string): string {
-  return `left(encode(sha256(decode(replace(${text}, chr(92), repeat(chr(92), 2)), 'escape')), 'hex'), 32)`;
+  const escaped = String.raw`pg_catalog.replace((${text}) COLLATE pg_catalog."C", E'\\', E'\\\\')`;
+  return byteaDigestSql(`pg_catalog.decode(${escaped}, 'escape')`);
+}
+
+export function byteaDigestSql(bytes: string): string {
+  return `pg_catalog.left(pg_catalog.encode(pg_catalog.sha256(${bytes}), 'hex'), ${DIGEST_LENGTH})`;
 }
 
 /** True for a row of pg_roles whose password has expired or is about to, on the server's own clock. */

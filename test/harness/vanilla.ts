@@ -39,6 +39,18 @@ export function testsVersion(version: number, always: number): boolean {
   return version === always || isSlowRun || String(version) === process.env['STRATA_TEST_PG_VERSION'];
 }
 
+/**
+ * Makes `md5()` fail in one database, with the error of FIPS mode. The real mode needs OpenSSL's FIPS provider, without
+ * which SHA-256 fails too.
+ */
+export const DISABLE_MD5 = ['text', 'bytea']
+  .map(
+    (type) => `ALTER FUNCTION pg_catalog.md5(${type}) RENAME TO disabled_md5;
+      CREATE FUNCTION pg_catalog.md5(${type}) RETURNS text IMMUTABLE STRICT LANGUAGE plpgsql
+      AS $$ BEGIN RAISE internal_error USING MESSAGE = 'could not compute MD5 hash: unsupported'; END $$;`,
+  )
+  .join('');
+
 export class VanillaPostgres implements AsyncDisposable {
   readonly installation: PostgresInstallation;
   readonly dataDir: string;

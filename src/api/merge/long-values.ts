@@ -2,10 +2,10 @@
  * Bounds the memory that wide rows take. A row that must be copied has a size limit. A value that is only shown or
  * compared is abbreviated: its start is followed by its size and a hash, so different values stay different.
  */
-import { hash } from 'node:crypto';
 import { StrataError } from '../../base/errors.ts';
 import { formatBytes } from '../../base/format.ts';
 import { tunable } from '../../base/process/tunable.ts';
+import { digestOf } from '../../postgres/sql-text.ts';
 import { ABBREVIATION_MARK } from './abbreviation-mark.ts';
 
 /** The largest row, in Postgres' text format, that a merge, a patch or a masked copy reads. */
@@ -37,11 +37,11 @@ export function abbreviated<T extends string | null>(value: T, length: number): 
   const mark =
     value.length <= SHOWN_LENGTH_MAX + MARK_LENGTH_MAX && ABBREVIATION_MARK.exec(value.slice(-MARK_LENGTH_MAX))?.[0];
   if (mark) return startOf(value, Math.min(length, value.length - mark.length)) + mark;
-  return startOf(value, length) + markOf(Buffer.byteLength(value), hash('md5', value));
+  return startOf(value, length) + markOf(Buffer.byteLength(value), digestOf(value));
 }
 
-export function markOf(sizeBytes: number, md5: string): string {
-  return `… (${sizeBytes} bytes, hash ${md5})`;
+export function markOf(sizeBytes: number, digest: string): string {
+  return `… (${sizeBytes} bytes, hash ${digest})`;
 }
 
 /** Returns a copy of the first `length` characters. A slice would keep the whole string in memory. */

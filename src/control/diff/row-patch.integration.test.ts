@@ -1,6 +1,6 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
+import { DISABLE_MD5, VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import type { ComparedBranches } from './branch-rows.ts';
 
 process.env.STRATA_TEST_ROW_BYTES = '100000';
@@ -135,8 +135,9 @@ test("a diff's SQL patch changes a row above the size limit, if it writes none o
   await run('template1', 'CREATE DATABASE wide');
   await run(
     'wide',
-    `CREATE TABLE t (id int PRIMARY KEY, n int, raw bytea, body text, list text[]);
-     INSERT INTO t SELECT n, n, x::bytea, x, ARRAY[x] FROM generate_series(1, 3) AS n, repeat('x', 60000) AS x`,
+    `${DISABLE_MD5} CREATE COLLATION loose (provider = icu, locale = 'und-u-ks-level1', deterministic = false);
+     CREATE TABLE t (id int PRIMARY KEY, n int, raw bytea, body text, list text[], hex text COLLATE loose);
+     INSERT INTO t SELECT n, n, x::bytea, x, ARRAY[x], x::bytea::text FROM generate_series(1, 3) AS n, repeat('x', 60000) AS x`,
   );
   await run('template1', 'CREATE DATABASE narrow TEMPLATE wide');
   await run(
@@ -144,10 +145,10 @@ test("a diff's SQL patch changes a row above the size limit, if it writes none o
     'DELETE FROM t WHERE id = 1; UPDATE t SET n = 0; UPDATE t SET raw = NULL, body = NULL WHERE id = 3',
   );
   const patch = await patchOf('wide', 'narrow');
-  for (const change of ["raw = raw || 'y'", "body = body || 'y'", 'list = NULL'])
+  for (const change of ["raw = raw || 'y'", "body = body || 'y'", 'list = NULL', "hex = hex || '0'"])
     await assert.rejects(run('wide', `UPDATE t SET ${change} WHERE id = 1; ${patch}`), /no longer as expected/);
   await run('wide', patch);
-  const rows = 'SELECT md5(t::text) FROM t ORDER BY id';
+  const rows = 'SELECT sha256(textsend(t::text)) FROM t ORDER BY id';
   assert.deepEqual(await run('wide', rows), await run('narrow', rows));
   await run('narrow', "UPDATE t SET body = body || 'y'");
   await assert.rejects(patchOf('wide', 'narrow'), /\(id\) = \(2\) exceeds the limit/);

@@ -10,8 +10,8 @@ const wordsIn = (text: string): ReadonlySet<string> => new Set(text.split(/\s+/)
 /** These words are reserved, so they cannot name a column without quotes. */
 const KEYWORDS = wordsIn('and or not in is null true false like ilike case when then else end any all array');
 /** These functions read only their arguments. A user's function can read other tables. */
-const FUNCTIONS = wordsIn(`abs btrim ceil coalesce concat date_trunc floor greatest least left length lower md5 nullif
-  regexp_replace repeat replace right round split_part substr substring trim trunc upper`);
+const FUNCTIONS = wordsIn(`abs btrim ceil coalesce concat convert_to date_trunc encode floor greatest least left length
+  lower md5 nullif regexp_replace repeat replace right round sha256 split_part substr substring trim trunc upper`);
 
 export function readsOnly(rule: MaskRule, isShown: (column: string) => boolean): boolean {
   if (rule.kind === 'sql') return namesOnly(rule.expression, isShown);

@@ -2,10 +2,9 @@
  * Plans the rules that depend on more than the column's value. For a conditional rule, the source chooses the case, and
  * sends "N:VALUE", where N is the position of the row's rule in `alternativesOf`. The worker then applies that rule.
  */
-import { hash } from 'node:crypto';
 import type { Client } from 'pg';
 import type { MaskRule } from '../../api/masks/rules.ts';
-import { literal } from '../../postgres/sql-text.ts';
+import { digestOf, literal } from '../../postgres/sql-text.ts';
 import type { Column, Relation } from './catalog.ts';
 import { analyzeCondition } from './conditions.ts';
 
@@ -31,9 +30,14 @@ export function keepsValue(rule: MaskRule, { quotedName }: Column, value: string
       ({ when }) =>
         matchesPattern(when, `${quotedName} ~ '`, value) ||
         [quotedName, `${quotedName}::text`].some(
-          (name) => lists(when, name, value) || lists(when, `md5(${name})`, hash('md5', value)),
+          (name) => lists(when, name, value) || lists(when, listedDigest(name), digestOf(value)),
         ),
     );
+}
+
+/** Returns SQL for `digestOf` a text. Users read it in a draft, so it is shorter than `digestSql`. */
+export function listedDigest(text: string): string {
+  return `left(encode(sha256(convert_to(${text}, 'UTF8')), 'hex'), 32)`;
 }
 
 /** Evaluates only simple patterns, which mean the same in JavaScript and repeat no group. */

@@ -8,6 +8,7 @@ import { rejectionOf, USERS_PATH } from '../core/sessions.ts';
 import { blankTest, planWithBlanks } from './blanks.ts';
 import { casesProblem, readsRow } from './cases.ts';
 import { type Column, keyOf, nameOf, readTables, type Table } from './catalog.ts';
+import { md5Problem } from './conditions.ts';
 import { withFilters } from './filters.ts';
 import { type ColumnPlan, type DatabasePlan, problemOf, type TablePlan } from './mask-plan.ts';
 import { finderOf, isSameColumn, withOrigins } from './origins.ts';
@@ -157,5 +158,6 @@ async function sqlProblem(source: Client, table: Table, { rule, column, select }
   if (/"Node Type":"(?:CTE Scan|ProjectSet|Aggregate|WindowAgg)"|"Relation Name":/.test(plan)) {
     return 'has an SQL expression that does not depend on its row alone: remove volatile functions and subqueries';
   }
-  return undefined;
+  const md5 = await md5Problem(source, select);
+  return md5 && `has an SQL expression that ${md5}`;
 }

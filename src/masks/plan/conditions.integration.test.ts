@@ -2,8 +2,11 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { SECRET, Servers } from '../../../test/harness/masks/masked-copies.ts';
+import { DISABLE_MD5 } from '../../../test/harness/vanilla.ts';
 import { RulesFile } from '../../api/client/rules-file.ts';
 import { parseRules, writeRule } from '../../api/masks/rules-document.ts';
+import { digestOf } from '../../postgres/sql-text.ts';
+import { listedDigest } from './cases.ts';
 
 const DAY_MS = 86_400_000;
 const fileOf = (options: string) => new RulesFile('masks.yaml', `databases:\n  app:\n${options.replace(/^\n/, '')}`);
@@ -133,6 +136,20 @@ test('the SQL rule of a referenced key may read only that key', async () => {
   for (const sql of [`'user' || id`, 'md5(tenant || email)', 'md5(users.email)']) {
     assert.match(await problemsOf({ email: { sql } }), /^column public.orders.buyer .* reads more than the key/);
   }
+});
+
+test("in FIPS mode, a rule that calls md5() is rejected with that cause, and a draft's digests work", async () => {
+  const copy = await servers.create(`CREATE TABLE t (id int PRIMARY KEY, code text); INSERT INTO t VALUES (1, 'é')`);
+  await copy.inSource(DISABLE_MD5, 'postgres');
+  const rulesOf = (code: unknown) => parseRules({ databases: { app: { tables: { t: { id: 'keep', code } } } } });
+  const keeping = (when: string): unknown => JSON.parse(`[{"when": "${when}", "then": "keep"}, "hash"]`);
+  for (const code of [{ sql: 'md5(code)' }, keeping(`md5(code) = ''`)]) {
+    const { problems } = await copy.inspect(rulesOf(code));
+    assert.match(problems[0]!.message, /calls md5\(\), which fails in FIPS mode/);
+  }
+  const when = `${listedDigest('code')} IN ('${digestOf('é')}')`;
+  assert.deepEqual((await copy.inspect(rulesOf(keeping(when)))).problems, []);
+  assert.deepEqual(await copy.inSource(`SELECT ${when} FROM t`), [[true]]);
 });
 
 test('a refresh writes only the rows that time has moved into or out of a filter', async () => {

@@ -3,6 +3,8 @@
  * that, and the source is read-only. It does send a statement's parse tree to the client, which names each function.
  */
 import type { Client, QueryConfig } from 'pg';
+import { namesIn } from '../../api/masks/sql-names.ts';
+import { lacksMd5 } from '../../postgres/auth/fips.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { rejectionOf } from '../core/sessions.ts';
 import type { Relation } from './catalog.ts';
@@ -16,7 +18,8 @@ export type Dependence = 'row' | 'text dates' | 'state';
 
 /** The built-in stable functions that read only settings, which all sessions of a copy set alike. */
 const READS_SETTINGS = `^(timestamptz|timestamp|date|interval|time|extract|timezone|make_timestamptz|concat|concat_ws|\
-format|textanycat|anytextcat|array_to_string|to_(char|date|timestamp|number|jsonb?)|jsonb?_build_(array|object)|\
+format|textanycat|anytextcat|array_to_string|convert_to|to_(char|date|timestamp|number|jsonb?)|\
+jsonb?_build_(array|object)|\
 (timestamptz|timestamp|date|interval)_(eq|ne|lt|le|gt|ge|pl|mi|part|trunc|add|subtract)(_\\w+)?)$`;
 const FUNCTIONS = `SELECT bool_or(provolatile = 'v') AS "isVolatile",
     bool_or(provolatile = 's' AND NOT (pronamespace = 'pg_catalog'::regnamespace AND proname ~ $2)) AS "readsState"
@@ -58,10 +61,21 @@ export async function analyzeCondition(
   const { rows } = await source.query<{ isVolatile: boolean; readsState: boolean }>(FUNCTIONS, [oids, READS_SETTINGS]);
   const { isVolatile, readsState } = rows[0]!;
   if (isVolatile) return { problem: 'calls a volatile function: remove the call' };
+  const problem = await md5Problem(source, condition);
+  if (problem !== undefined) return { problem };
   const parsesTimes = PARSES_TIMES.test(tree);
   const hasTimeWord = TIME_WORD.test(condition) && (parsesTimes || HAS_TIME_CONSTANT.test(tree));
   if (readsState || hasTimeWord || tree.includes('{SQLVALUEFUNCTION ') || !tree.includes('{QUERY ')) {
     return { dependence: 'state' };
   }
   return { dependence: parsesTimes ? 'text dates' : 'row' };
+}
+
+/** Returns a problem if the SQL calls `md5()` and the server rejects it. A copy would report only an SQLSTATE. */
+export async function md5Problem(source: Client, sql: string): Promise<string | undefined> {
+  if (!namesIn(sql)?.some(({ name, next }) => name === 'md5' && next === '(')) return undefined;
+  await source.query('SAVEPOINT probed');
+  const isRejected = await lacksMd5(source);
+  await source.query('ROLLBACK TO probed; RELEASE probed');
+  return isRejected ? 'calls md5(), which fails in FIPS mode: use sha256()' : undefined;
 }

@@ -2,9 +2,9 @@
  * Writes the rules that keep the codes of a sample, and mask every other value. A name can have the form of a code, so
  * no pattern can decide about a later value. A draft may quote only known words, so it lists other codes by digest.
  */
-import { hash } from 'node:crypto';
 import type { MaskRule } from '../../api/masks/rules.ts';
-import { literal } from '../../postgres/sql-text.ts';
+import { digestOf, literal } from '../../postgres/sql-text.ts';
+import { listedDigest } from '../plan/cases.ts';
 import { stringsOf } from './evidence.ts';
 import { defaultOf } from './replacements.ts';
 import { type Guess, KEEP, type Subject } from './subject.ts';
@@ -56,10 +56,7 @@ export function keepingSeen(conditions: readonly string[], otherwise: MaskRule):
 }
 
 function byDigest(text: string, cells: readonly string[]): string[] {
-  return among(
-    `md5(${text})`,
-    cells.map((cell) => hash('md5', cell)),
-  );
+  return among(listedDigest(text), cells.map(digestOf));
 }
 
 function among(expression: string, values: readonly string[]): string[] {

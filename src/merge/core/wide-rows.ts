@@ -10,7 +10,7 @@ import type { Client } from 'pg';
 import { abbreviated, markOf, ROW_BYTES_MAX, rowTooLarge, SHOWN_LENGTH_MAX } from '../../api/merge/long-values.ts';
 import type { Cells, ComparedTable, RowChange } from '../../api/row-comparison.ts';
 import { tunable } from '../../base/process/tunable.ts';
-import { quoteName } from '../../postgres/sql-text.ts';
+import { byteaDigestSql, digestSql, quoteName } from '../../postgres/sql-text.ts';
 import { type Column, readCells } from './tables.ts';
 
 /** A column of a query. `name` is SQL, and `bareType` is undefined if the type is unknown. */
@@ -156,9 +156,11 @@ export function requireWrittenCells(table: ComparedTable, change: RowChange, hin
 /** Returns SQL over the column `name`, and its text while the column has `cell`. That is a hash if it was not read. */
 export function comparable(name: string, cell: string | null): readonly [sql: string, text: string | null] {
   if (!isNotRead(cell)) return [name, cell];
-  // A value that begins like this has the type bytea or a text type, which are hashed without printing.
-  const bareType = /^\\x[\da-f]{100}/.test(cell!) ? 'bytea' : undefined;
-  return [hashOf({ name, bareType }), /(\w+)\)$/.exec(shownCell(cell)!.slice(-KEY_LENGTH_MAX))![1]!];
+  const digest = /(\w+)\)$/.exec(shownCell(cell)!.slice(-KEY_LENGTH_MAX))![1]!;
+  if (!/^\\x[\da-f]{100}/.test(cell!)) return [hashOf({ name }), digest];
+  // A value that begins like this has the type bytea or a text type. For a domain, substr() returns the base type.
+  const isBytea = `pg_catalog.pg_typeof(pg_catalog.substr(${name}, 1, 0)) = 'bytea'::regtype`;
+  return [`CASE WHEN ${isBytea} THEN ${byteaDigestSql(`${name}::bytea`)} ELSE ${hashOf({ name })} END`, digest];
 }
 
 export function abbreviatedChange<T extends RowChange>(change: T, length = SHOWN_LENGTH_MAX): T {
@@ -195,8 +197,8 @@ function guarded(columns: readonly SizedColumn[], from: string, isWhole: string,
 }
 
 function abbreviatedRow(json: string): Cells {
-  const cells = JSON.parse(json) as [text: string | null, size: string | null, md5: string | null][];
-  return cells.map(([text, size, md5]) => (md5 === null ? text : text + markOf(Number(size), md5) + NOT_READ));
+  const cells = JSON.parse(json) as [text: string | null, size: string | null, digest: string | null][];
+  return cells.map(([text, size, digest]) => (digest === null ? text : text + markOf(Number(size), digest) + NOT_READ));
 }
 
 /** A lone NUL is a placeholder of earlier-cherry-picks.ts. */
@@ -243,5 +245,5 @@ function startOf(column: SizedColumn, length: number): string {
 
 function hashOf(column: SizedColumn): string {
   const { name, bareType = '' } = column;
-  return `pg_catalog.md5(${bareType === 'bytea' || IS_TEXT.test(bareType) ? name : printed(column)})`;
+  return bareType === 'bytea' ? byteaDigestSql(name) : digestSql(IS_TEXT.test(bareType) ? name : printed(column));
 }

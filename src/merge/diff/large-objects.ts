@@ -5,7 +5,7 @@
  */
 import type { Client } from 'pg';
 import { type Cells, type ComparedTable, fileKey, LARGE_OBJECTS, type RowChange } from '../../api/row-comparison.ts';
-import { quoteName } from '../../postgres/sql-text.ts';
+import { byteaDigestSql, digestSql, quoteName } from '../../postgres/sql-text.ts';
 import { compareRows } from './compare-rows.ts';
 import { type PairOptions, pairTables, type Side } from './table-pairs.ts';
 import { readCells, readNamed } from '../core/tables.ts';
@@ -23,15 +23,17 @@ const FILES = `SELECT ${CATALOGS.map(({ name }) => `pg_relation_filenode('pg_cat
 export const CLASS = '2613';
 const OBJECTS_AT_A_TIME = 1000;
 
+const combined = (order: string): string => digestSql(`string_agg(hash, '' ORDER BY ${order})`);
+
 /**
  * Selects each large object's size, content hash, owner, grants and comment. The content is hashed per chunk
  * (LOBLKSIZE, 2048 bytes), so that only hashes are sorted. Those are then combined in groups, so that no string grows
  * with the object. Grants are JSON, with null for PUBLIC. They omit the owner, which has all privileges.
  */
 const STATES = `SELECT m.oid,
-    (SELECT concat_ws(', ', COALESCE(max(ending), 0) || ' bytes', md5(string_agg(hash, '' ORDER BY part))) FROM (
-      SELECT pageno / 1000 AS part, max(ending) AS ending, md5(string_agg(hash, '' ORDER BY pageno)) AS hash FROM (
-        SELECT pageno, pageno::int8 * 2048 + length(data) AS ending, pageno || md5(data) AS hash
+    (SELECT concat_ws(', ', COALESCE(max(ending), 0) || ' bytes', ${combined('part')}) FROM (
+      SELECT pageno / 1000 AS part, max(ending) AS ending, ${combined('pageno')} AS hash FROM (
+        SELECT pageno, pageno::int8 * 2048 + length(data) AS ending, pageno || ${byteaDigestSql('data')} AS hash
         FROM pg_largeobject p WHERE p.loid = m.oid OFFSET 0
       ) AS pages GROUP BY 1) AS parts),
     pg_get_userbyid(lomowner),
@@ -142,9 +144,9 @@ export class Oids {
 }
 
 /**
- * Makes the comparison of large objects read an MD5 hash of each chunk (the `data` column) instead of the chunk itself.
+ * Makes the comparison of large objects read a hash of each chunk (the `data` column) instead of the chunk itself.
  */
 function withHashes(side: Side): Side {
   const data = quoteName('data');
-  return { ...side, read: new Map([...(side.read ?? []), [data, `md5(${data})`]]) };
+  return { ...side, read: new Map([...(side.read ?? []), [data, byteaDigestSql(data)]]) };
 }

@@ -7,7 +7,7 @@ import assert from 'node:assert/strict';
 import type { Client, DatabaseError } from 'pg';
 import { type Cells, LARGE_OBJECTS, type MergedTable, type RowChange } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
-import { quoteName } from '../../postgres/sql-text.ts';
+import { byteaDigestSql, quoteName } from '../../postgres/sql-text.ts';
 import { type ConflictMessage, conflictMessage } from '../core/conflict-messages.ts';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from '../core/conflicts.ts';
 import { CLASS, COLUMNS, compareLargeObjects, Oids, readLargeObjects } from '../diff/large-objects.ts';
@@ -43,7 +43,7 @@ const COMMENT_ON = `INSERT INTO pg_description (objoid, classoid, objsubid, desc
 
 /** The number of large object chunks to copy at a time, which is 1 MB. */
 const PAGES = 512;
-const PAGE = `concat_ws(' ', loid, pageno, md5(data))`;
+const PAGE = `concat_ws(' ', loid, pageno, ${byteaDigestSql('data')})`;
 const IS_BETWEEN =
   'loid = ANY ($1::oid[]) AND (loid, pageno) > ($2::oid, $3::int4) AND (loid, pageno) <= ($4::oid, $5::int4)';
 const START = [0, -1] as const;

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
+import { DISABLE_MD5, VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { install, revisionOf, uninstall, upgrade } from './install.ts';
 
 const DECLARATION = { key: 'k', sharded: [], reference: [], unsharded: [], functions: [] };
@@ -73,4 +73,8 @@ test('sharding is refused if existing rows break a unique index or a foreign key
   for (let round = 0; round < 2; round++) await install(client, DECLARATION);
   await uninstall(client);
   assert.equal((await client.query("SELECT FROM pg_trigger WHERE tgname ~ 'strata'")).rowCount, 0);
+
+  await client.query(DISABLE_MD5);
+  await assert.rejects(upgrade(client), /needs md5\(\), which fails in FIPS mode/);
+  await assert.rejects(install(client, DECLARATION), /needs md5\(\), which fails in FIPS mode/);
 });

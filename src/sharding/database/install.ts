@@ -2,6 +2,7 @@
 import type { Client } from 'pg';
 import type { Declaration } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
+import { lacksMd5 } from '../../postgres/auth/fips.ts';
 import { Rejection } from '../rejection.ts';
 import { ShardedSchema } from '../schema/declaration.ts';
 import { schemaProblems } from '../schema/problems.ts';
@@ -138,6 +139,7 @@ const OBSTACLES = `
  */
 export function install(client: Client, declaration: Declaration): Promise<number> {
   return inTransaction(client, async () => {
+    await requireMd5(client);
     reject((await client.query<{ message: string }>(OBSTACLES)).rows.map(({ message }) => message));
     const tables = [TABLES, ADDED_TABLES, REVISION_3, REVISION_4, REVISION_5];
     await client.query([DROP, ...tables, FUNCTIONS, RIGHTS, setPredicateCost(1.01)].join(';\n'));
@@ -158,6 +160,7 @@ export function install(client: Client, declaration: Declaration): Promise<numbe
  * release.
  */
 export async function upgrade(client: Client): Promise<void> {
+  await requireMd5(client);
   const revision = await revisionOf(client);
   if (revision !== undefined && revision < REVISION) await client.query(upgradeFrom(revision));
 }
@@ -189,6 +192,13 @@ export async function publishSchema(client: Client, published: string): Promise<
 
 export async function uninstall(client: Client): Promise<void> {
   await client.query(DROP);
+}
+
+/** Stored rows are placed by MD5 (buckets.ts), so no other hash can replace it. */
+async function requireMd5(client: Client): Promise<void> {
+  if (!(await lacksMd5(client))) return;
+  const hint = 'use a Postgres build or a host that is not in FIPS mode';
+  throw new StrataError('conflict', `sharding needs md5(), which fails in FIPS mode: ${hint}`);
 }
 
 async function inTransaction<T>(client: Client, work: () => Promise<T>): Promise<T> {
