@@ -103,7 +103,7 @@ function rowOf(path: string, order: readonly string[]): string {
  * and strings. In test files only comments are checked, so that patterns and sample data can be longer.
  */
 function longLines(): string[] {
-  const files = globSync('{src,bench,test,tools}/**/*.{ts,tsx,c,h,css}', {
+  const files = globSync(['{src,bench,test,tools}/**/*.{ts,tsx,c,h,css}', 'src/**/*.sql'], {
     exclude: ['**/node_modules', 'src/console/build'],
   });
   return files.flatMap((path) => {

@@ -406,7 +406,7 @@ export interface ShardSchemaChange extends Pick<RowMerge, 'database' | 'isOneOfS
   readonly hasNewLabels: boolean;
   /** The new stored schema, as the JSON argument of `strata_shards.publish`. */
   readonly publication: string;
-  /** The rows of the reference tables that the merge wrote, as a batch in JSON (sharding/database/row-changes.ts). */
+  /** The rows of the reference tables that the merge wrote, as a batch in JSON (sharding/database/row-changes.sql). */
   readonly referenceRows: string;
   /** The home shard's checksums of the reference tables that the merge may have changed. */
   readonly checksums: Readonly<Record<string, string>>;

@@ -1,5 +1,7 @@
 /** Builds SQL text in which user-supplied names and values are safely quoted. */
 import { hash } from 'node:crypto';
+import { readFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { escapeIdentifier, escapeLiteral } from 'pg';
 
 const DIGEST_LENGTH = 32;
@@ -83,6 +85,14 @@ function settingValue(name: string, value: string): string {
   if (!LISTS_OF_NAMES.test(name)) return escapeLiteral(value);
   const names = value.match(/"(?:[^"]|"")*"|[^\s,"]+/g) ?? [''];
   return names.map((each) => escapeLiteral(each.replace(/^"(.*)"$/s, '$1').replaceAll('""', '"'))).join(', ');
+}
+
+/** Reads a file of SQL. As in psql, `:'name'` stands for the value of a variable, as a literal. */
+export function readSqlFile(directory: string, name: string, variables: Readonly<Record<string, string>> = {}): string {
+  const text = readFileSync(join(directory, name), 'utf8');
+  return text.replaceAll(/:'(\w+)'/g, (found, key: string) =>
+    key in variables ? escapeLiteral(variables[key]!) : found,
+  );
 }
 
 /**

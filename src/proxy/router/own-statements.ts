@@ -122,7 +122,7 @@ export async function describe(link: Link, { definition }: OwnStatement): Promis
 
 /**
  * Runs a maintenance action on a shard, through the SQL function `strata_shards.call`
- * (sharding/database/global-transactions.ts).
+ * (sharding/database/global-transactions.sql).
  */
 export async function call<Result>(link: Link, action: string, argument: object = {}): Promise<Result> {
   return JSON.parse(

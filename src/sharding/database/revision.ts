@@ -5,10 +5,12 @@
 
 /** The revision that this release installs. */
 export const REVISION = 5;
-/** The first revision whose triggers enforce unique indexes and foreign keys without the shard key (lookups.ts). */
+/** The first revision whose triggers enforce unique indexes and foreign keys without the shard key (lookups.sql). */
 export const LOOKUPS_REVISION = 4;
-/** The first revision that takes the locks which other shards ask for (locks.ts). */
+/** The first revision that takes the locks which other shards ask for (locks.sql). */
 export const LOCKS_REVISION = 5;
+/** The first revision that has `parse_value` (spools.sql). */
+export const PARSE_VALUE_REVISION = 5;
 
 /** Selects the installed revision, or NULL if the database is not sharded. Any role can run the query. */
 export const SELECT_REVISION = `

@@ -119,7 +119,7 @@ export class Analysis extends RoleUsage {
 
   /**
    * Returns true if binding this column would bind every sharded table. The new value of an updated key does not count,
-   * because the shard rejects a change (database/guards.ts).
+   * because the shard rejects a change (database/guards.sql).
    */
   binds(slot: Slot): boolean {
     const implied = slot.implied();

@@ -95,7 +95,7 @@ export interface InputColumn {
 
 export interface Input {
   readonly columns: readonly InputColumn[];
-  /** The cursors that hold the first rows (database/spools.ts). */
+  /** The cursors that hold the first rows (database/spools.sql). */
   readonly cursors?: readonly { readonly name: string; readonly rowCount: number }[];
   /** The remaining rows, which are in one parameter of type text[] for each column. */
   readonly rest?: { readonly firstParameter: number; readonly rowCount: number } | undefined;

@@ -154,7 +154,7 @@ export const OWN_QUERY = '/* strata shards */';
 const FIRST_USER_OID = 16384;
 /**
  * Selects a table's user-defined triggers. Strata's shard key triggers are normally marked `tgisinternal`, but not
- * while DDL enables or disables all triggers (database/guards.ts). They are therefore excluded by name as well.
+ * while DDL enables or disables all triggers (database/guards.sql). They are therefore excluded by name as well.
  */
 const USER_TRIGGERS = `pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal AND tgname !~ '^~?strata_guard_'`;
 const IS_SMALL_SEQUENCE = `(seqmax < ${Number.MAX_SAFE_INTEGER} OR seqincrement < 0 OR seqcycle)`;

@@ -22,7 +22,7 @@ import {
   withPartitionParents,
 } from './implied-keys.ts';
 
-/** The SQL of one lookup. The shards store it, and build triggers from it (database/guards.ts). */
+/** The SQL of one lookup. The shards store it, and build triggers from it (database/guards.sql). */
 export type Lookup = {
   /** The quoted name of the table that the lookup reads, as that table's owner. */
   readonly target: string;

@@ -566,7 +566,7 @@ CONSTANT(LockTupleShare, 1)
 CONSTANT(LockTupleExclusive, 3)
 CONSTANT(LockWaitBlock, 0)
 CONSTANT(LockWaitError, 2)
-/* sharding/database/locks.ts relies on these numbers too. */
+/* sharding/database/locks.sql relies on these numbers too. */
 ASSUME(LockTupleNoKeyExclusive == 2 && LockWaitSkip == 1)
 CONSTANT(TM_Ok, 0)
 CONSTANT(TM_WouldBlock, 6)

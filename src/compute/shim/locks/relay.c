@@ -140,7 +140,7 @@ static bool is_for_client(void)
 	return deadlock_knows_client() && user != BOOTSTRAP_SUPERUSERID && !is_internal;
 }
 
-/* Prints a row under the settings with which the other shards parse it (EXACT_TEXT in sharding/database/tables.ts). */
+/* Prints a row under the settings with which the other shards parse it (sharding/database/table-access.sql). */
 static char *row_text(TupleTableSlot *row)
 {
 	static const char *const settings[][2] = {{"DateStyle", "ISO, YMD"},

@@ -7,8 +7,9 @@
  *
  *   ACCESS  u8 enum access, u16 the bucket of ONE_KEY, little-endian
  *
- * This file checks tables and DDL. The triggers of sharding/database/guards.ts check rows against the read-only setting
- * strata.buckets, and their names show the class and the key column of a table. shard-keys.c finds the keys of queries.
+ * This file checks tables and DDL. The triggers of sharding/database/guards.sql check rows against the read-only
+ * setting strata.buckets, and their names show the class and the key column of a table. shard-keys.c finds the keys of
+ * queries.
  */
 #include <stdio.h>
 #include <string.h>
@@ -308,7 +309,7 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 bool guard_has_id_columns(void) { return has_id_columns; }
 
 /*
- * The first ID column creates the marker table strata_shards.id_columns (sharding/database/guards.ts). Creating it
+ * The first ID column creates the marker table strata_shards.id_columns (sharding/database/guards.sql). Creating it
  * advances `generation`, so the catalog is searched again only after a relation has changed.
  */
 static void find_id_columns(void)

@@ -217,7 +217,7 @@ void shard_before_message(char type, const char *body)
 		deadlock_end_exchange();
 		relay_end_exchange();
 	}
-	/* Discard currval(), so that it shows which IDs the next statement has drawn (sharding/database/lookups.ts). */
+	/* Discard currval(), so that it shows which IDs the next statement has drawn (sharding/database/lookups.sql). */
 	if (type == 'Z' && guard_has_id_columns())
 		ResetSequenceCaches();
 	if (type == 'Z' && body[0] == 'I' && is_entered)

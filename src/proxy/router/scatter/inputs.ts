@@ -1,7 +1,7 @@
 /**
  * Carries the rows of one step of a statement to the shards that run later steps (sharding/scatter/steps.ts). The
  * router keeps about one chunk of rows, which it sends as parameters. It stores the earlier chunks on those shards
- * (sharding/database/spools.ts), so its memory does not grow with the number of rows.
+ * (sharding/database/spools.sql), so its memory does not grow with the number of rows.
  */
 import type { InputColumn } from '../../../sharding/scatter/steps.ts';
 import { forEachField } from '../../pool/protocol/data-rows.ts';

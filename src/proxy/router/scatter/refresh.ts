@@ -1,6 +1,6 @@
 /**
  * Runs REFRESH MATERIALIZED VIEW. The view's rows are on the home shard. If its query uses sharded tables, the router
- * runs that query, and Postgres takes the rows from cursors instead (sharding/database/spools.ts).
+ * runs that query, and Postgres takes the rows from cursors instead (sharding/database/spools.sql).
  */
 import { literal } from '../../../postgres/sql-text.ts';
 import { Rejection } from '../../../sharding/rejection.ts';

@@ -6,7 +6,7 @@
  * - Under `array_nulls = off` or `xmloption = document`, Postgres cannot read all that it has printed.
  * - A cursor or a portal parses the values when they are fetched, and the settings may have changed by then.
  */
-import { PARSE_VALUE_REVISION } from '../../../sharding/database/spools.ts';
+import { PARSE_VALUE_REVISION } from '../../../sharding/database/revision.ts';
 import { Rejection } from '../../../sharding/rejection.ts';
 import { CURRENT_TEXT_SETTINGS, EXACT_PARSING, FORMAT_SETTINGS } from '../../../sharding/scatter/values.ts';
 import type { Link } from '../link.ts';

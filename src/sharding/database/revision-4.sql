@@ -1,0 +1,1 @@
+CREATE TABLE strata_shards.revision_4 ();
