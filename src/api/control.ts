@@ -551,14 +551,14 @@ export interface ComputeNode {
 
 /**
  * Increment this with every change to owner privileges (compute/admin/owner-privileges.ts), or to the platform's
- * objects in each database (compute/pgdata/compute-nodes.ts, branch-functions.ts). Clusters with an earlier revision
- * are updated at their next start.
+ * objects in each database (compute/pgdata/compute-nodes.sql, branch-functions.sql). Clusters with an earlier
+ * revision are updated at their next start.
  */
 export const PRIVILEGES_REVISION = 6;
 
 /**
  * A request to compare branches, which one of Strata's SQL functions sends from inside a compute
- * (compute/admin/branch-functions.ts). A database can still have the functions of an earlier release, and those send
+ * (compute/admin/branch-functions.sql). A database can still have the functions of an earlier release, and those send
  * the request in its older form.
  */
 export interface SqlQuestion {

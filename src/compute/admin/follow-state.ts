@@ -6,6 +6,7 @@ import type { Client } from 'pg';
 import { FOLLOW_SCHEMA as SCHEMA, FOLLOW_STATE, hasFollowState } from '../../api/follow/state-table.ts';
 import { SERIALIZABLE_LATER } from '../../api/settings/settable-names.ts';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
+import { readSqlFile } from '../../postgres/sql-text.ts';
 import type { Connect } from './owner-privileges.ts';
 
 /** The indexes by which the engine finds the rows of tables without a key (follow/logical/target/row-index.ts). */
@@ -18,8 +19,7 @@ const MARKED_SERIALIZABLE = `SELECT concat_ws(' IN ', 'ROLE ' || nullif(setrole,
   WHERE '${SERIALIZABLE_LATER}=on' = ANY (setconfig)`;
 
 export async function createFollowState(client: Client): Promise<void> {
-  await client.query(`CREATE SCHEMA ${SCHEMA}; CREATE TABLE ${FOLLOW_STATE} (key text PRIMARY KEY, value text NOT NULL);
-    ALTER EXTENSION plpgsql ADD SCHEMA ${SCHEMA}; ALTER EXTENSION plpgsql ADD TABLE ${FOLLOW_STATE}`);
+  await client.query(readSqlFile(import.meta.dirname, 'follow-state.sql'));
 }
 
 /** Removes the traces of following from every database that has the table. Some readers keep the table itself. */

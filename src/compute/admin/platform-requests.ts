@@ -1,5 +1,5 @@
 /**
- * Serves requests ("questions") from SQL functions to the platform (branch-functions.ts). Each endpoint has its own
+ * Serves requests ("questions") from SQL functions to the platform (branch-functions.sql). Each endpoint has its own
  * Unix socket, so a request cannot claim to come from another endpoint. The shim opens one connection per request
  * (shim/privileges/platform-request.c), and sends one line of hex-encoded JSON. The response is JSON, and ends when the
  * connection closes. The shim cancels a request by closing the connection.

@@ -1,7 +1,7 @@
 /**
- * Serves the SQL diff functions (compute/admin/branch-functions.ts), which compare a branch with another branch or with
- * its own branch point. A request can refer only to the project of the endpoint that it came from, and only to
- * the branches that a session there may read (access/session-access.ts).
+ * Serves the SQL diff functions (compute/admin/branch-functions.sql), which compare a branch with another branch or
+ * with its own branch point. A request can refer only to the project of the endpoint that it came from, and only to the
+ * branches that a session there may read (access/session-access.ts).
  */
 import { ANSWER_BYTES_MAX, answerTooLarge, type SqlAnswer, type SqlQuestion } from '../../api/control.ts';
 import type { NamedCells, RowDifference, TableDifference } from '../../api/v2/diffs.ts';
