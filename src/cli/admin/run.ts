@@ -3,6 +3,7 @@
  * environment.
  */
 import { readFileSync } from 'node:fs';
+import { legacyHookDecode } from '@exodus/bytes/encoding-lite.js';
 import { Command, InvalidArgumentError, Option } from 'commander';
 import {
   type ClusterTools,
@@ -341,7 +342,7 @@ function serviceAddress(text: string, defaultPort: number): ServiceAddress {
 
 export function readToken(path: string): string {
   try {
-    return readFileSync(path, 'utf8');
+    return legacyHookDecode(readFileSync(path));
   } catch (error) {
     // The user may have passed the token instead of a path, so do not print a value that looks like a token.
     const shown = path.startsWith('strata-join-') ? 'the file of --join-token-file' : path;

@@ -1,5 +1,6 @@
 /** The options for the public URL and for single sign-on, which `strata start` and `strata run control` share. */
 import { readFileSync } from 'node:fs';
+import { legacyHookDecode } from '@exodus/bytes/encoding-lite.js';
 import type { Command } from 'commander';
 import { PROJECT_ROLES } from '../../api/access/policy.ts';
 import type { GroupRole, SignInConfig } from '../../api/access/sign-in.ts';
@@ -110,7 +111,7 @@ function domainName(text: string): string {
 function readSecret(path: string): string {
   let problem = 'it is empty';
   try {
-    const secret = readFileSync(path, 'utf8');
+    const secret = legacyHookDecode(readFileSync(path));
     if (secret.trim() !== '') return secret;
   } catch (error) {
     problem = String((error as NodeJS.ErrnoException).code);

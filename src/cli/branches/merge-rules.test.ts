@@ -15,11 +15,13 @@ function directoryWith(context: TestContext, contents: string | Buffer): string 
 test('a rules file is read in all common encodings and line endings', (context) => {
   const text = '# counters\nposts.likes = SUM  # both add\n\n\t"Bücher #1"."a=""b"=greatest\npublic.log=once';
   const rules = { 'posts.likes': 'sum', '"Bücher #1"."a=""b"': 'greatest', 'public.log': 'once' };
-  const utf16 = (each: string) => Buffer.from(each, 'utf16le');
+  const utf16 = (each: string) => Buffer.from(each.replace(/^\uFEFF?/, '\uFEFF'), 'utf16le');
   const saved = [text, `\uFEFF${text}\n`, text.replaceAll('\n', '\r\n'), text.replaceAll('\n', '\r')];
   for (const contents of [...saved, ...saved.map(utf16), ...saved.map((each) => utf16(each).swap16())]) {
     assert.deepEqual(readRulesFile(directoryWith(context, contents), undefined), { path: RULES_FILE, rules });
   }
+  const unmarked = directoryWith(context, Buffer.from(text, 'utf16le'));
+  assert.throws(() => readRulesFile(unmarked, undefined), /UTF-16 with a byte order mark: save it as UTF-8/);
 });
 
 test('a rules file is found in a parent directory, and an explicitly named file must exist', (context) => {

@@ -45,7 +45,7 @@ function parseRules(path: string, text: string): Record<string, MergeRule> {
     if (line === '' || line.startsWith('#')) continue;
     const invalid = (message: string) => new CliError(`${path}:${lineNumber}: ${message}`, 2);
     const [, name, rule] = LINE.exec(line) ?? [];
-    if (/[\0\uFFFD]/.test(name ?? line)) throw invalid('the line is not valid UTF-8: save the file as UTF-8');
+    if ((name ?? line).includes('\uFFFD')) throw invalid('the line is not valid UTF-8: save the file as UTF-8');
     const entry = ruleOf(name, rule?.toLowerCase());
     if (entry === undefined) {
       const hint = `${USAGE}; write one rule per line, and put names with spaces in double quotes`;

@@ -1,25 +1,21 @@
-/** Reads a text file that a person has written, in the encodings that editors and shells save. */
+/**
+ * Reads a text file that a person has written. `legacyHookDecode` is the Encoding Standard's "decode": the text is
+ * UTF-8, unless a byte order mark says that it is UTF-16, which Windows PowerShell writes.
+ */
 import { readFileSync } from 'node:fs';
+import { legacyHookDecode } from '@exodus/bytes/encoding-lite.js';
 import { CliError } from '../../base/cli-error.ts';
 
-/** `description` names the file in the error message, which ends with `nextStep`. */
+/** `description` names the file in the error message. `nextStep` ends the message if the file cannot be opened. */
 export function readTextFile(path: string, description: string, nextStep: string): string {
+  let text: string;
   try {
-    return decode(readFileSync(path));
+    text = legacyHookDecode(readFileSync(path));
   } catch (error) {
     const { code, message } = error as NodeJS.ErrnoException;
     const reason = code === 'ENOENT' ? 'it does not exist' : code === 'EISDIR' ? 'it is a directory' : message;
     throw new CliError(`cannot read ${description}: ${reason}; ${nextStep}`, 2);
   }
-}
-
-/**
- * Decodes a file as UTF-8 or UTF-16, which Windows PowerShell writes. UTF-16 is recognized by its byte order mark, or
- * else by the position of the zero byte in the first character, which is assumed to be ASCII.
- */
-function decode(bytes: Buffer): string {
-  const [first, second] = bytes;
-  if ((first === 0xff && second === 0xfe) || second === 0) return new TextDecoder('utf-16le').decode(bytes);
-  if ((first === 0xfe && second === 0xff) || first === 0) return new TextDecoder('utf-16be').decode(bytes);
-  return new TextDecoder().decode(bytes);
+  if (!text.includes('\0')) return text;
+  throw new CliError(`${description} is neither UTF-8 nor UTF-16 with a byte order mark: save it as UTF-8`, 2);
 }

@@ -1,6 +1,7 @@
 /** `strata follow`. start.ts has the command that begins following. */
 import { readFile } from 'node:fs/promises';
-import { text as readAll } from 'node:stream/consumers';
+import { buffer } from 'node:stream/consumers';
+import { legacyHookDecode } from '@exodus/bytes/encoding-lite.js';
 import { Command } from 'commander';
 import type { Follow } from '../../api/v2/follow/follows.ts';
 import {
@@ -266,13 +267,11 @@ removed the server. The command changes nothing in the source.`;
 }
 
 async function readPasswords(path: string): Promise<Record<string, string>> {
-  const text = await (path === '-' ? readAll(process.stdin) : readFile(path, 'utf8')).catch(
-    (error: NodeJS.ErrnoException) => {
-      // The path is not shown, because it may be a password that was given by mistake.
-      throw new CliError(`could not read the file that --passwords names: ${error.code}`);
-    },
-  );
-  return parseRolePasswords(text);
+  const bytes = await (path === '-' ? buffer(process.stdin) : readFile(path)).catch((error: NodeJS.ErrnoException) => {
+    // The path is not shown, because it may be a password that was given by mistake.
+    throw new CliError(`could not read the file that --passwords names: ${error.code}`);
+  });
+  return parseRolePasswords(legacyHookDecode(bytes));
 }
 
 async function findFollow(api: PlatformClient, wanted: string | undefined): Promise<Follow> {

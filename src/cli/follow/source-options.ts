@@ -1,6 +1,7 @@
 /** The options that name a source, and what is left out of it. */
 import { readFileSync } from 'node:fs';
-import { text } from 'node:stream/consumers';
+import { buffer } from 'node:stream/consumers';
+import { legacyHookDecode } from '@exodus/bytes/encoding-lite.js';
 import { type Command, Option } from 'commander';
 import { COPY_JOBS_MAX } from '../../api/follow/follower.ts';
 import type { ExclusionNames, SourceRequest } from '../../api/v2/follow/follows.ts';
@@ -41,7 +42,7 @@ export function exclusionsOf(options: ExclusionOptions): Required<ExclusionNames
  * later, and possibly from another machine.
  */
 export async function sourceRequest({ environment }: CliContext, from: string): Promise<SourceRequest> {
-  const given = readConnectionString(from === '-' ? await text(process.stdin) : from);
+  const given = readConnectionString(from === '-' ? legacyHookDecode(await buffer(process.stdin)) : from);
   const all = withUserCertificates(withDefaults(given, environment));
   const { passfile: _passfile, service: _service, servicefile: _servicefile, ...parameters } = all;
   const [host = '', port = ''] = [all['host'], all['port']].map((list) => list!.split(',')[0]!);
@@ -57,7 +58,7 @@ export async function sourceRequest({ environment }: CliContext, from: string): 
 
 function readFile(name: string, path: string): string {
   try {
-    return readFileSync(path, 'utf8');
+    return legacyHookDecode(readFileSync(path));
   } catch (error) {
     throw new CliError(`could not read ${name}: ${(error as Error).message}`);
   }

@@ -6,6 +6,7 @@ import { readFile } from 'node:fs/promises';
 import type { IncomingHttpHeaders } from 'node:http';
 import { text as readText } from 'node:stream/consumers';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { legacyHookDecode } from '@exodus/bytes/encoding-lite.js';
 import { Command } from 'commander';
 import { CliError } from '../../base/cli-error.ts';
 import { formatDuration } from '../../base/format.ts';
@@ -58,7 +59,7 @@ export function prCommentCommand(context: CliContext): Command {
     .action(async (file: string, { key }: { readonly key: string }) => {
       const { environment } = context;
       const thread = await threadOf(environment);
-      const text = (await readFile(file, 'utf8')).trimEnd();
+      const text = legacyHookDecode(await readFile(file)).trimEnd();
       if (text === '') throw new CliError(`${file} is empty: see the error of the command that writes it`);
       const marker = `<!-- strata:${Buffer.from(key).toString('hex')} -->`;
       const body = [marker, text, ...(thread.commit ? [`Commit ${thread.commit}`] : [])].join('\n\n');

@@ -2,6 +2,7 @@
 import { readFileSync } from 'node:fs';
 import { hostname } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { legacyHookDecode } from '@exodus/bytes/encoding-lite.js';
 import { Command } from 'commander';
 import type { Session } from '../../api/access/sign-in.ts';
 import { CliError } from '../../base/cli-error.ts';
@@ -141,7 +142,9 @@ function loginUrl(text: string): URL {
 
 function readAuthority(path: string | undefined): string | undefined {
   if (path === undefined) return undefined;
-  const certificates = readFileSync(path, 'utf8').match(/-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g);
+  const certificates = legacyHookDecode(readFileSync(path)).match(
+    /-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----/g,
+  );
   if (certificates !== null) return certificates.join('\n');
   throw new CliError(`--ca-file ${path} contains no certificate in PEM format: use a copy of tls/cert.pem`, 2);
 }

@@ -1,4 +1,5 @@
 /** A text area that can be filled from a file. */
+import { legacyHookDecode } from '@exodus/bytes/encoding-browser.js';
 import { useState } from 'preact/hooks';
 import { Failure } from './notice.tsx';
 
@@ -16,13 +17,12 @@ export function FileText({ label, hint, placeholder, isRequired, value, onChange
   const load = async (input: HTMLInputElement) => {
     const file = input.files?.[0];
     if (file === undefined) return;
-    try {
-      const bytes = new Uint8Array(await file.arrayBuffer());
-      const encoding = bytes[0] === 0xff ? 'utf-16le' : bytes[0] === 0xfe ? 'utf-16be' : 'utf-8';
-      onChange(new TextDecoder(encoding, { fatal: true }).decode(bytes));
-      setError(undefined);
-    } catch {
+    const text = await file.arrayBuffer().then(legacyHookDecode, () => undefined);
+    if (text === undefined || /[\0\uFFFD]/.test(text)) {
       setError(`Could not read ${file.name} as text. Save it as UTF-8.`);
+    } else {
+      onChange(text);
+      setError(undefined);
     }
     // Without this, selecting the same file again after editing it would do nothing.
     input.value = '';

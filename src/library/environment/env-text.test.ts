@@ -44,7 +44,7 @@ test("a missing variable is appended with the file's line ending, and quoted if 
 test('the encoding is kept, and so are bytes that are not valid UTF-8', () => {
   for (const encode of [
     (content: string) => Buffer.from(content, 'latin1'),
-    (content: string) => Buffer.from(content, 'utf16le'),
+    (content: string) => Buffer.from(`\uFEFF${content}`),
     (content: string) => Buffer.from(`\uFEFF${content}`, 'utf16le'),
     (content: string) => Buffer.from(`\uFEFF${content}`, 'utf16le').swap16(),
   ]) {
@@ -54,6 +54,7 @@ test('the encoding is kept, and so are bytes that are not valid UTF-8', () => {
 
 test('a file that cannot be updated safely is rejected', () => {
   assert.throws(() => text('URL="old\nA=1\nB=2"\n'), /URL in .env spans several lines/);
-  assert.throws(() => text('A=1\0'), /not a text file/);
-  assert.throws(() => set(Buffer.from([0xfe, 0xff, 0])), /not a text file/);
+  assert.throws(() => text('A=1\0'), /save it as UTF-8/);
+  assert.throws(() => set(Buffer.from('A=1', 'utf16le')), /UTF-16 with a byte order mark/);
+  assert.throws(() => set(Buffer.from([0xfe, 0xff, 0])), /save it as UTF-8/);
 });

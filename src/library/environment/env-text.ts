@@ -2,6 +2,7 @@
  * Sets variables in the content of an env file, and keeps every other byte. The syntax is that of dotenv:
  * `[export] NAME=VALUE [# comment]`, where a quoted value can span lines.
  */
+import { getBOMEncoding } from '@exodus/bytes/encoding-lite.js';
 import { CliError } from '../../base/cli-error.ts';
 import type { Variables } from './variable-groups.ts';
 
@@ -89,19 +90,21 @@ function quote(value: string, previous?: string): string {
 
 /**
  * Decodes without loss. Every encoding that extends ASCII is read as Latin-1, which maps bytes to characters one to
- * one. UTF-16, which Windows PowerShell writes, is recognized as in cli/client/text-file.ts.
+ * one.
  */
 function decode(path: string, bytes: Buffer) {
-  const mark = /^(efbbbf|fffe|feff)?/.exec(bytes.toString('hex', 0, 3))![0];
-  const isBigEndian = mark === 'feff' || bytes[0] === 0;
-  const encoding = isBigEndian || mark === 'fffe' || bytes[1] === 0 ? 'utf16le' : 'latin1';
-  const ordered = (content: Buffer): Buffer => (isBigEndian ? Buffer.from(content).swap16() : content);
+  const marked = getBOMEncoding(bytes);
+  const encoding = marked === null || marked === 'utf-8' ? 'latin1' : 'utf16le';
+  const mark = bytes.subarray(0, marked === null ? 0 : marked === 'utf-8' ? 3 : 2);
+  const ordered = (content: Buffer): Buffer => (marked === 'utf-16be' ? Buffer.from(content).swap16() : content);
   const isWhole = encoding === 'latin1' || bytes.length % 2 === 0;
-  const text = isWhole ? ordered(bytes.subarray(mark.length / 2)).toString(encoding) : undefined;
-  if (text === undefined || text.includes('\0')) throw new CliError(`${path} is not a text file: save it as UTF-8`);
+  const text = isWhole ? ordered(bytes.subarray(mark.length)).toString(encoding) : undefined;
+  if (text === undefined || text.includes('\0')) {
+    throw new CliError(`${path} is neither UTF-8 nor UTF-16 with a byte order mark: save it as UTF-8`);
+  }
   return {
     text,
-    encode: (changed: string) => Buffer.concat([Buffer.from(mark, 'hex'), ordered(Buffer.from(changed, encoding))]),
+    encode: (changed: string) => Buffer.concat([mark, ordered(Buffer.from(changed, encoding))]),
     toUnicode: (part: string) => (encoding === 'latin1' ? Buffer.from(part, encoding).toString() : part),
     fromUnicode: (part: string) => (encoding === 'latin1' ? Buffer.from(part).toString(encoding) : part),
   };

@@ -7,6 +7,7 @@ import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { pipeline } from 'node:stream/promises';
 import { createGunzip, createZstdDecompress } from 'node:zlib';
+import { legacyHookDecode } from '@exodus/bytes/encoding-lite.js';
 import { CliError } from '../../base/cli-error.ts';
 import type { DatabaseForm } from '../database-properties.ts';
 import type { ImportSource } from '../import-source.ts';
@@ -15,7 +16,7 @@ import { customData, decompressed, directoryFiles, filesData, type OpenFile, tar
 import { archiveScript } from './archive-script.ts';
 import { ByteReader } from './byte-reader.ts';
 import { createdDatabase, ScriptDatabases } from './script-databases.ts';
-import { asWritten, decodeHead } from './script-encoding.ts';
+import { asWritten } from './script-encoding.ts';
 import { readScript } from './sql-script.ts';
 
 type Chunks = () => AsyncIterable<Buffer>;
@@ -178,8 +179,11 @@ async function unpacked(chunks: AsyncIterable<Buffer>): Promise<string> {
 }
 
 function openScript(path: string, chunks: Chunks, head: Buffer): DumpScript {
-  const text = decodeHead(head);
-  if (text.includes('\0')) throw new CliError(`${path} is neither an SQL script nor a pg_dump archive`);
+  const text = legacyHookDecode(head);
+  if (text.includes('\0')) {
+    const hint = 'if it is UTF-16 without a byte order mark, save it as UTF-8';
+    throw new CliError(`${path} is neither an SQL script nor a pg_dump archive: ${hint}`);
+  }
   if (text.includes(CLUSTER)) {
     throw new CliError(
       `${path} is a dump of a whole cluster (pg_dumpall): dump each database separately with pg_dump, ` +
