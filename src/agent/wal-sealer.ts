@@ -5,6 +5,7 @@
  * timeline.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import { LRUCache } from 'lru-cache';
 import type { Logger } from '../base/log.ts';
 import { within } from '../base/time-limit.ts';
 
@@ -33,7 +34,7 @@ export class WalSealer {
    * The timelines that need no sealing, because their WAL already has the records that end the last primary's open
    * transactions. Sealing requires a proposer election, so it should not be repeated each time a replica starts.
    */
-  readonly #sealed = new Set<string>();
+  readonly #sealed = new LRUCache<string, true>({ max: SEALED_MAX });
 
   constructor(seal: (timelineId: string, signal: AbortSignal) => Promise<void>, closing: AbortSignal, log: Logger) {
     this.#seal = seal;
@@ -92,8 +93,7 @@ export class WalSealer {
     for (let delayMs = RETRY_MIN_MS; !signal.aborted; delayMs *= 2) {
       try {
         await this.#seal(timelineId, signal);
-        if (this.#sealed.size >= SEALED_MAX) this.#sealed.clear();
-        this.#sealed.add(timelineId);
+        this.#sealed.set(timelineId, true);
         return;
       } catch (error) {
         if (delayMs >= RETRY_MAX_MS && delayMs < 2 * RETRY_MAX_MS) {

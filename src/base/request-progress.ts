@@ -1,10 +1,11 @@
 /** The latest progress message of recent requests (request-id.ts), which a waiting client reads through the API. */
+import { LRUCache } from 'lru-cache';
 import { currentRequestId } from './request-id.ts';
 
 const REQUESTS_MAX = 100;
 
-/** The latest progress message of each API request, by request ID, oldest request first. */
-const latest = new Map<string, string>();
+/** The latest progress message of each API request, by request ID. */
+const latest = new LRUCache<string, string>({ max: REQUESTS_MAX });
 
 /**
  * Prints a progress message to standard error. Also stores it under the current API request's ID, so that the waiting
@@ -13,10 +14,7 @@ const latest = new Map<string, string>();
 export function reportProgress(text: string): void {
   console.error(`${text} …`);
   const id = currentRequestId();
-  if (id === undefined) return;
-  latest.delete(id);
-  latest.set(id, text);
-  if (latest.size > REQUESTS_MAX) latest.delete(latest.keys().next().value!);
+  if (id !== undefined) latest.set(id, text);
 }
 
 export function progressOf(requestId: string): string | undefined {

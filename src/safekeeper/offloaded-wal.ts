@@ -4,6 +4,7 @@
  * Objects of the store's earlier owners appear cut off where the inherited WAL ends, and those of later owners are
  * hidden.
  */
+import { LRUCache } from 'lru-cache';
 import { StrataError } from '../base/errors.ts';
 import type { TimelineIdentity } from '../api/safekeeper.ts';
 import { historyUpTo } from '../consensus/term-history.ts';
@@ -33,11 +34,16 @@ const AFTER_NAMES = '~';
  */
 const FIND_ATTEMPTS = 3;
 
+interface CachedSegment {
+  readonly object: OffloadedName;
+  readonly segment: Promise<OffloadedSegment>;
+}
+
 export class OffloadedWal {
   readonly store: ObjectStore;
   readonly epoch: number;
-  /** LRU cache of segments by object name. The most recently used entry is last. */
-  readonly #cache = new Map<string, { readonly object: OffloadedName; readonly segment: Promise<OffloadedSegment> }>();
+  /** The segments by object name. */
+  readonly #cache = new LRUCache<string, CachedSegment>({ max: CACHED_SEGMENTS });
   #inheritance: Inheritance | undefined;
 
   constructor(store: ObjectStore, epoch = store.ownerEpoch ?? 0) {
@@ -63,7 +69,7 @@ export class OffloadedWal {
 
   /** Returns an object that contains the byte at `lsn`: a cached object, or else the longest in the store. */
   async find({ tenantId, timelineId }: Ids, lsn: Lsn): Promise<OffloadedSegment | undefined> {
-    const cached = [...this.#cache.values()].find(
+    const cached = [...this.#cache.values()].findLast(
       ({ object }) => object.name.startsWith(offloadedPrefix(tenantId, timelineId)) && holds(lsn)(object),
     );
     if (cached !== undefined) return this.#get(cached.object);
@@ -178,13 +184,8 @@ export class OffloadedWal {
   #get(object: OffloadedName): Promise<OffloadedSegment> {
     const { name } = object;
     const segment = this.#cache.get(name)?.segment ?? this.#download(object);
-    this.#cache.delete(name);
     this.#cache.set(name, { object, segment });
     segment.catch(() => this.#cache.delete(name));
-    for (const oldest of this.#cache.keys()) {
-      if (this.#cache.size <= CACHED_SEGMENTS) break;
-      this.#cache.delete(oldest);
-    }
     return segment;
   }
 }

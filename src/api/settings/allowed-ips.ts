@@ -5,6 +5,7 @@
  */
 import { hash } from 'node:crypto';
 import { BlockList, isIP } from 'node:net';
+import { LRUCache } from 'lru-cache';
 import { StrataError } from '../../base/errors.ts';
 
 export interface AllowedIps {
@@ -16,7 +17,7 @@ export interface AllowedIps {
 export const UNKNOWN_ADDRESS = 'unknown';
 
 const CACHED_LISTS_MAX = 32;
-const lists = new Map<string, BlockList>();
+const lists = new LRUCache<string, BlockList>({ max: CACHED_LISTS_MAX });
 
 /** Validates an `allowed_ips` value. Throws `bad-request`, quoting the malformed value or entry. */
 export function assertAllowedIps(value: unknown): void {
@@ -83,7 +84,6 @@ function listOf(ips: readonly string[]): BlockList {
   // Skip malformed entries, so that they match no address. They may have been stored before the allowlist was
   // validated.
   for (const text of ips) add(list, text);
-  if (lists.size >= CACHED_LISTS_MAX) lists.delete(lists.keys().next().value!);
   lists.set(key, list);
   return list;
 }

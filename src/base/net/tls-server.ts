@@ -5,6 +5,7 @@
 import type { Duplex } from 'node:stream';
 import { createSecureContext, type SecureContext, TLSSocket } from 'node:tls';
 import { callbackify } from 'node:util';
+import { LRUCache } from 'lru-cache';
 import type { Certificate } from '../trust/certificate.ts';
 import { StrataError } from '../errors.ts';
 
@@ -28,11 +29,10 @@ export interface Accepted {
 
 export class TlsServer {
   readonly #certificateFor: CertificateFor;
-  /**
-   * The cached certificates, keyed by the host names and addresses that they cover. The most recently requested one is
-   * last.
-   */
-  readonly #shown = new Map<string, { readonly shown: Promise<Shown>; readonly askedAtMs: number }>();
+  /** The cached certificates, keyed by the host names and addresses that they cover. */
+  readonly #shown = new LRUCache<string, { readonly shown: Promise<Shown>; readonly askedAtMs: number }>({
+    max: RETAINED_MAX,
+  });
 
   constructor(certificateFor: CertificateFor) {
     this.#certificateFor = certificateFor;
@@ -71,10 +71,7 @@ export class TlsServer {
     let known = this.#shown.get(id);
     if (known === undefined || Date.now() - known.askedAtMs >= FRESH_MS) {
       known = { shown: this.#ask(names, known?.shown), askedAtMs: Date.now() };
-      this.#shown.delete(id);
       this.#shown.set(id, known);
-      const [oldest] = this.#shown.keys();
-      if (this.#shown.size > RETAINED_MAX) this.#shown.delete(oldest!);
     }
     return (await known.shown).context;
   }

@@ -17,6 +17,7 @@ import {
   X509Certificate,
   X509CertificateGenerator,
 } from '@peculiar/x509';
+import { LRUCache } from 'lru-cache';
 import type { Certificate } from './certificate.ts';
 
 const DAY_MS = 24 * 3600 * 1000;
@@ -34,10 +35,10 @@ export class CertificateAuthority {
   readonly cert: string;
   readonly #root: X509Certificate;
   readonly #key: webcrypto.CryptoKey;
-  /**
-   * A cache of issued certificates, keyed by the names that each certifies. The most recently requested one is last.
-   */
-  readonly #issued = new Map<string, { readonly certificate: Promise<Certificate>; readonly renewedAtMs: number }>();
+  /** A cache of issued certificates, keyed by the names that each certifies. */
+  readonly #issued = new LRUCache<string, { readonly certificate: Promise<Certificate>; readonly renewedAtMs: number }>(
+    { max: RETAINED_MAX },
+  );
 
   private constructor(cert: string, key: webcrypto.CryptoKey) {
     this.cert = cert;
@@ -60,13 +61,10 @@ export class CertificateAuthority {
   issue(names: readonly string[]): Promise<Certificate> {
     const id = names.join(' ');
     let found = this.#issued.get(id);
-    this.#issued.delete(id);
     if (found === undefined || found.renewedAtMs <= Date.now()) {
       found = { certificate: this.#make(names), renewedAtMs: Date.now() + LIFE_MS - RENEWAL_MS };
+      this.#issued.set(id, found);
     }
-    this.#issued.set(id, found);
-    const [oldest] = this.#issued.keys();
-    if (this.#issued.size > RETAINED_MAX) this.#issued.delete(oldest!);
     return found.certificate;
   }
 

@@ -5,6 +5,7 @@
  */
 import { createHash, createPrivateKey, createPublicKey, hkdfSync, type KeyObject } from 'node:crypto';
 import { SignJWT } from 'jose';
+import { LRUCache } from 'lru-cache';
 import type { CertificateAuthority } from './certificate-authority.ts';
 import { certifiedName, type Credentials, type TimelineTokens, TOKEN_ALGORITHM, type Trust } from './credentials.ts';
 import { isDue, type Lifetime, lifetimeOf } from './renewal.ts';
@@ -37,7 +38,9 @@ export class Issuer {
   readonly #key: KeyObject;
   readonly #keyId: string;
   /** Cached timeline tokens. A wake that reuses them needs no signing, and the servers have already verified them. */
-  readonly #timelines = new Map<string, { readonly tokens: TimelineTokens; readonly lifetime: Lifetime }>();
+  readonly #timelines = new LRUCache<string, { readonly tokens: TimelineTokens; readonly lifetime: Lifetime }>({
+    max: CACHED_TIMELINES_MAX,
+  });
 
   constructor(options: IssuerOptions) {
     const { secret, authority } = options;
@@ -95,10 +98,7 @@ export class Issuer {
       this.token({ scope: 'timeline-write', timelineId, holder }),
     ]);
     const tokens = { read, write };
-    this.#timelines.delete(key);
     this.#timelines.set(key, { tokens, lifetime: lifetimeOf(read) });
-    const [oldest] = this.#timelines.keys();
-    if (this.#timelines.size > CACHED_TIMELINES_MAX) this.#timelines.delete(oldest!);
     return tokens;
   }
 }

@@ -6,6 +6,7 @@
  * The password is not stored. It is derived from the platform's key, the holder, the role's verifier and a *grant*. A
  * grant is recorded and withdrawn like a seen password, so a withdrawn login never returns with the holder's rights.
  */
+import { LRUCache } from 'lru-cache';
 import type { PersonalLogin } from '../../api/wake.ts';
 import { scramVerifier } from '../../postgres/auth/passwords.ts';
 import { keysOfPassword, maskKeys, parseVerifier } from '../../postgres/scram.ts';
@@ -27,7 +28,7 @@ const CACHED_MAX = 1000;
 export class PersonalLogins {
   readonly #context: ControlContext;
   /** The results of `#hash` by personal password, because hashing takes milliseconds. */
-  readonly #hashed = new Map<string, Promise<PersonalLogin | undefined>>();
+  readonly #hashed = new LRUCache<string, Promise<PersonalLogin | undefined>>({ max: CACHED_MAX });
 
   constructor(context: ControlContext) {
     this.#context = context;
@@ -62,7 +63,6 @@ export class PersonalLogins {
     const identity = this.#identityOf(holder, branch);
     if (identity === undefined) return undefined;
     const password = this.#password(identity, role, grantOf(this.#context.metadata, holder, branch).number);
-    if (this.#hashed.size >= CACHED_MAX) this.#hashed.delete(this.#hashed.keys().next().value!);
     if (!this.#hashed.has(password)) this.#hashed.set(password, this.#hash(password, role, ownPassword));
     return this.#hashed.get(password);
   }

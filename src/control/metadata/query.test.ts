@@ -36,6 +36,6 @@ test('SQLite statements are reused from a cache of bounded size', () => {
   const first = statements.prepare('SELECT 0');
   for (let number = 1; number < STATEMENTS_MAX; number++) statements.prepare(`SELECT ${number}`);
   assert.equal(statements.prepare('SELECT 0'), first);
-  statements.prepare(`SELECT ${STATEMENTS_MAX}`);
+  for (let number = 1; number <= STATEMENTS_MAX; number++) statements.prepare(`SELECT ${number}`);
   assert.notEqual(statements.prepare('SELECT 0'), first);
 });

@@ -1,11 +1,15 @@
 /** The prepared statements of one SQLite connection. */
 import type { DatabaseSync, StatementSync } from 'node:sqlite';
+import { LRUCache } from 'lru-cache';
 import { compile, type Query } from './query.ts';
 import { STATEMENTS_MAX } from './metadata-database.ts';
 
 export class SqliteStatements {
   readonly #database: DatabaseSync;
-  readonly #statements = new Map<string, StatementSync>();
+  readonly #statements = new LRUCache<string, StatementSync>({
+    max: STATEMENTS_MAX,
+    memoMethod: (sql) => this.#database.prepare(sql),
+  });
 
   constructor(database: DatabaseSync) {
     this.#database = database;
@@ -21,14 +25,8 @@ export class SqliteStatements {
     this.prepare(sql).run(...parameters);
   }
 
-  /** Returns a cached prepared statement. When the cache is full, the oldest statement is evicted. */
+  /** Returns a cached prepared statement. */
   prepare(sql: string): StatementSync {
-    let statement = this.#statements.get(sql);
-    if (statement === undefined) {
-      statement = this.#database.prepare(sql);
-      if (this.#statements.size >= STATEMENTS_MAX) this.#statements.delete(this.#statements.keys().next().value!);
-      this.#statements.set(sql, statement);
-    }
-    return statement;
+    return this.#statements.memo(sql);
   }
 }

@@ -1,4 +1,5 @@
 /** Limits the rate of requests that need no API key, with a token bucket for each client network. */
+import { LRUCache } from 'lru-cache';
 import { StrataError } from '../../base/errors.ts';
 import { networkOf, plainAddress } from '../../base/net/addresses.ts';
 
@@ -14,9 +15,9 @@ export class RateLimit {
   readonly #now: () => number;
   /**
    * For each client network, the time at which its full allowance of requests (a token bucket) is available again. The
-   * network whose last accepted request is oldest comes first.
+   * network whose last accepted request is oldest is forgotten first.
    */
-  readonly #fullAtMs = new Map<string, number>();
+  readonly #fullAtMs = new LRUCache<string, number>({ max: NETWORKS_MAX });
 
   constructor(now: () => number) {
     this.#now = now;
@@ -29,12 +30,10 @@ export class RateLimit {
   admit(address: string): void {
     const network = networkOf(plainAddress(address));
     const nowMs = this.#now();
-    const fullAtMs = Math.max(this.#fullAtMs.get(network) ?? 0, nowMs) + REFILL_MS;
+    const fullAtMs = Math.max(this.#fullAtMs.peek(network) ?? 0, nowMs) + REFILL_MS;
     if (fullAtMs - nowMs > BURST * REFILL_MS) {
       throw new StrataError('too-many-requests', `too many sign-in requests from ${address}: try again in a moment`);
     }
-    this.#fullAtMs.delete(network);
     this.#fullAtMs.set(network, fullAtMs);
-    if (this.#fullAtMs.size > NETWORKS_MAX) this.#fullAtMs.delete(this.#fullAtMs.keys().next().value!);
   }
 }

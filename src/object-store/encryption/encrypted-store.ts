@@ -1,4 +1,5 @@
 /** A wrapper that encrypts the content of objects (cipher.ts). Sizes and ranges refer to the unencrypted content. */
+import { LRUCache } from 'lru-cache';
 import { checkName, checkRange, isObjectError, ObjectStoreError } from '../object-store.ts';
 import type {
   CallOptions,
@@ -26,7 +27,7 @@ export class EncryptedStore implements ObjectStore {
   readonly #inner: ObjectStore;
   readonly #key: string;
   /** Saves a range read the request for the object's header. */
-  readonly #ciphers = new Map<string, ObjectCipher>();
+  readonly #ciphers = new LRUCache<string, ObjectCipher>({ max: CIPHERS_MAX });
 
   constructor(inner: ObjectStore, key: string) {
     this.description = inner.description;
@@ -116,7 +117,6 @@ export class EncryptedStore implements ObjectStore {
     const known = this.#ciphers.get(name);
     if (known !== undefined) return known;
     const cipher = ObjectCipher.open(this.#key, name, await this.#inner.getRange(name, 0, HEADER_BYTES, options));
-    if (this.#ciphers.size >= CIPHERS_MAX) this.#ciphers.clear();
     this.#ciphers.set(name, cipher);
     return cipher;
   }

@@ -7,6 +7,7 @@
  * block that differs, and may also have blocks that were written and then dropped.
  */
 
+import { LRUCache } from 'lru-cache';
 import { CHANGED_RANGE_WORDS as WORDS } from '../../api/bases.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -34,11 +35,10 @@ interface Part {
 
 export class ChangedRanges {
   /**
-   * The cached lists of changed blocks, keyed by timeline and start LSN. The map is ordered least recently used first.
-   * One key can have several lists with different end LSNs, oldest first.
+   * The cached lists of changed blocks, keyed by timeline and start LSN. One key can have several lists with
+   * different end LSNs, oldest first.
    */
-  readonly #parts = new Map<string, readonly Part[]>();
-  #bytes = 0;
+  readonly #parts = new LRUCache<string, readonly Part[]>({ maxSize: CACHE_BYTES_MAX, sizeCalculation: bytesOf });
 
   /**
    * Returns the blocks that changed between `fromLsn` and `toLsn`. Returns undefined if more than `blocksMax` blocks
@@ -78,21 +78,8 @@ export class ChangedRanges {
   }
 
   #keep(key: string, part: Part): void {
-    const others = this.#remove(key).filter(({ toLsn }) => toLsn !== part.toLsn);
-    const parts = [...others, part].slice(-PARTS_PER_TIMELINE);
-    this.#parts.set(key, parts);
-    this.#bytes += bytesOf(parts);
-    for (const oldest of this.#parts.keys()) {
-      if (this.#bytes <= CACHE_BYTES_MAX) break;
-      this.#remove(oldest);
-    }
-  }
-
-  #remove(key: string): readonly Part[] {
-    const parts = this.#parts.get(key) ?? [];
-    this.#parts.delete(key);
-    this.#bytes -= bytesOf(parts);
-    return parts;
+    const others = (this.#parts.get(key) ?? []).filter(({ toLsn }) => toLsn !== part.toLsn);
+    this.#parts.set(key, [...others, part].slice(-PARTS_PER_TIMELINE));
   }
 }
 

@@ -8,6 +8,7 @@
  */
 import { createHmac, hash, randomBytes } from 'node:crypto';
 import type { Duplex } from 'node:stream';
+import { LRUCache } from 'lru-cache';
 import { readBytes } from '../../base/net/read-bytes.ts';
 import { certificateHash } from '../../postgres/auth/channel-binding.ts';
 import type { Password } from '../../postgres/auth/saslprep.ts';
@@ -57,7 +58,7 @@ export class Authenticator {
    * Caches the SCRAM keys of correct passwords, because deriving them takes milliseconds. The cache key is a keyed hash
    * of the password and its verifier.
    */
-  readonly #known = new Map<string, ScramKeys>();
+  readonly #known = new LRUCache<string, ScramKeys>({ max: KNOWN_PASSWORDS_MAX });
 
   /**
    * Returns the role's SCRAM keys, or undefined if the client has disconnected. Throws SessionError if authentication
@@ -86,10 +87,7 @@ export class Authenticator {
     const known = this.#known.get(id);
     if (known !== undefined) return known;
     const keys = await keysOfPassword(password, verifier);
-    if (keys === undefined) return undefined;
-    const [oldest] = this.#known.keys();
-    if (this.#known.size >= KNOWN_PASSWORDS_MAX && oldest !== undefined) this.#known.delete(oldest);
-    this.#known.set(id, keys);
+    if (keys !== undefined) this.#known.set(id, keys);
     return keys;
   }
 

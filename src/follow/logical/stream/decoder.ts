@@ -1,5 +1,6 @@
 /** Reads the stream's changes in the encoding of the source's database, which test_decoding does not convert. */
 import { isAscii } from 'node:buffer';
+import { LRUCache } from 'lru-cache';
 import { quoteName } from '../../../postgres/sql-text.ts';
 import type { Scratch } from '../target/scratch.ts';
 import { type StoredChange, readChange, readTableNames, tablesPart } from './decoding.ts';
@@ -16,7 +17,7 @@ const NAMES_MAX = 50_000;
 export class Decoder {
   readonly #session: Pick<Scratch, 'query'>;
   readonly #encoding: string;
-  readonly #names = new Map<string, readonly StreamedName[]>();
+  readonly #names = new LRUCache<string, readonly StreamedName[]>({ max: NAMES_MAX });
 
   constructor(session: Pick<Scratch, 'query'>, encoding: string) {
     this.#session = session;
@@ -31,7 +32,6 @@ export class Decoder {
     if (known !== undefined) return known;
     const found = readTableNames((await this.#recode(bytes)).toString());
     const names = found.map(({ schema, name }) => ({ schema, name, id: quoteName(schema, name) }));
-    if (this.#names.size >= NAMES_MAX) this.#names.clear();
     this.#names.set(text, names);
     return names;
   }
