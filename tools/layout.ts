@@ -60,7 +60,7 @@ export const CLIENT = {
   /** The libraries, which are all JavaScript or WebAssembly. */
   libraries: [
     ...['@modelcontextprotocol/server', 'commander', 'libpg-query', 'pg', 'pgsql-deparser', 'psql-describe'],
-    ...['@exodus/bytes', 'lru-cache', 'tinyglobby', 'yaml', 'zod'],
+    ...['@exodus/bytes', 'lru-cache', 'p-limit', 'tinyglobby', 'yaml', 'zod'],
   ],
 };
 

@@ -6,7 +6,7 @@
  */
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { Semaphore } from '../base/concurrency/semaphore.ts';
+import pLimit from 'p-limit';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { ADMIN_DATABASE } from './admin/admin.ts';
 import type { AdminSessions } from './admin/admin-sessions.ts';
@@ -46,7 +46,7 @@ const IS_DISCARDING = `SELECT EXISTS (SELECT FROM pg_locks WHERE granted AND (
 export class RunningLender {
   readonly #options: RunningLenderOptions;
   /** Lets branches that start together share one pass over the shared buffers. */
-  readonly #mutex = new Semaphore(1);
+  readonly #mutex = pLimit(1);
   /** Every change up to this LSN is in the primary's files, or its page has a later stamp. */
   #stampedLsn: Lsn;
 
@@ -69,7 +69,7 @@ export class RunningLender {
       signal.throwIfAborted();
       return (await (await sessions.shared()).query<{ answer: boolean }>(sql)).rows[0]!.answer;
     };
-    await this.#mutex.run(async () => {
+    await this.#mutex(async () => {
       const hasCheckpoint = `SELECT redo_lsn >= '${formatLsn(lsn)}' AS answer FROM pg_control_checkpoint()`;
       if (lsn > this.#stampedLsn && !(await ask(hasCheckpoint))) {
         const committedLsn = commitLsn();

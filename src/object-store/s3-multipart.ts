@@ -13,6 +13,7 @@ import {
   UploadPartCommand,
 } from '@aws-sdk/client-s3';
 import type { CompletedPart, MultipartUpload, S3Client } from '@aws-sdk/client-s3';
+import pLimit from 'p-limit';
 import { isObjectError, ObjectStoreError } from './object-store.ts';
 import type { ObjectInfo, Source } from './object-store.ts';
 import { checksumOf, checksumToBase64 } from './s3-checksum.ts';
@@ -142,7 +143,7 @@ async function sendParts(
   const parts: CompletedPart[] = Array.from({ length: partCount });
   let nextIndex = 0;
   let whole = 0;
-  let reading: Promise<unknown> = Promise.resolve();
+  const inOrder = pLimit(1);
 
   /** Parts are read in order, so that the full-object checksum can be computed incrementally. */
   const readNext = async (index: number): Promise<Buffer> => {
@@ -160,9 +161,7 @@ async function sendParts(
   const work = async (): Promise<void> => {
     while (nextIndex < partCount && !signal.aborted) {
       const index = nextIndex++;
-      const turn = reading.then(() => readNext(index));
-      reading = turn.catch(() => {});
-      const bytes = await turn;
+      const bytes = await inOrder(readNext, index);
       const command = new UploadPartCommand({
         Bucket: connection.bucket,
         Key: connection.prefix + name,

@@ -10,8 +10,8 @@
  */
 import { createHash, createHmac, pbkdf2, pbkdf2Sync, randomBytes, timingSafeEqual } from 'node:crypto';
 import { promisify } from 'node:util';
+import pLimit from 'p-limit';
 import { KeyedMutex } from '../base/concurrency/keyed-mutex.ts';
-import { Semaphore } from '../base/concurrency/semaphore.ts';
 import { StrataError } from '../base/errors.ts';
 import { type Password, saslprep } from './auth/saslprep.ts';
 
@@ -26,7 +26,7 @@ const ITERATIONS_MAX = 1_000_000;
  */
 const QUICK_ITERATIONS_MAX = 20_000;
 const slowHashesBySalt = new KeyedMutex();
-const slowHashes = new Semaphore(1);
+const slowHashes = pLimit(1);
 const KEY_BYTES = 32;
 const NONCE_BYTES = 18;
 const VERIFIER = /^SCRAM-SHA-256\$(\d+):([A-Za-z0-9+/=]+)\$([A-Za-z0-9+/=]+):([A-Za-z0-9+/=]+)$/;
@@ -207,7 +207,7 @@ async function deriveKeys(password: Password, salt: string, iterations: number):
   const hash = () =>
     promisify(pbkdf2)(saslprep(password), Buffer.from(salt, 'base64'), iterations, KEY_BYTES, 'sha256');
   const isSlow = iterations > QUICK_ITERATIONS_MAX;
-  return keysOf(await (isSlow ? slowHashesBySalt.run(salt, () => slowHashes.run(hash)) : hash()));
+  return keysOf(await (isSlow ? slowHashesBySalt.run(salt, () => slowHashes(hash)) : hash()));
 }
 
 function keysOf(saltedPassword: Buffer): ScramKeys {

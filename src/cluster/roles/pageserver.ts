@@ -1,6 +1,7 @@
 /** `strata run pageserver`. Every start needs the control plane, which attaches the projects. */
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
+import pLimit from 'p-limit';
 import type { NodeRunOptions } from '../../api/cluster-options.ts';
 import { type Generations, generationsOver } from '../../api/generations.ts';
 import { addressesOf } from '../../api/safekeeper-set.ts';
@@ -91,14 +92,14 @@ function patientGenerations(generations: Generations, signal: AbortSignal): Gene
 function templateService({ directory: { runDir }, user }: Node, { progress, signal }: RoleContext): TemplateService {
   // Serialize template creation: a restarted control plane repeats its request, and two concurrent runs would share a
   // directory.
-  let previous: Promise<unknown> = Promise.resolve();
+  const mutex = pLimit(1);
   return {
     usableBuild: async (pgVersion, pgBuild) => {
       const { fallbackOrigin, locateBuild } = await import('../../compute/process/builds.ts');
       return locateBuild(supportedVersion(pgVersion), pgBuild)?.build ?? fallbackOrigin();
     },
-    create: (pgVersion, adminPassword, importTimeline, pgBuild) => {
-      const created = previous.then(async () => {
+    create: (pgVersion, adminPassword, importTimeline, pgBuild) =>
+      mutex(async () => {
         const { importTemplate } = await import('../../orchestration/storage/template.ts');
         const { provideBuildOrFallback } = await import('../../compute/process/builds.ts');
         const found = await provideBuildOrFallback(pgVersion, pgBuild, progress, signal);
@@ -106,9 +107,6 @@ function templateService({ directory: { runDir }, user }: Node, { progress, sign
         const { optionalLauncher } = await import('../../compute/confinement/confinement.ts');
         const launcher = await optionalLauncher(installation, { user, runDir }, progress);
         await importTemplate({ importTimeline }, { installation, user, runDir, adminPassword, launcher });
-      });
-      previous = created.catch(() => {});
-      return created;
-    },
+      }),
   };
 }

@@ -1,6 +1,6 @@
 /** The platform's own sessions in one running Postgres. Frequent queries share one long-lived session. */
+import pLimit from 'p-limit';
 import type { Client } from 'pg';
-import { Semaphore } from '../../base/concurrency/semaphore.ts';
 import { sharedRead } from '../../base/concurrency/shared-read.ts';
 import type { ActivitySample, ClusterCatalog } from '../../api/control.ts';
 import type { RoleLogin } from '../../api/wake.ts';
@@ -67,7 +67,7 @@ export class AdminSessions {
    * Keeps the sampling of client activity from running while `visit` has one of the platform's short admin sessions
    * open.
    */
-  readonly #mutex = new Semaphore(1);
+  readonly #mutex = pLimit(1);
   /**
    * Returns the end of Postgres' flushed WAL. Every new branch needs it. With one query each, hundreds of concurrent
    * branch creations would time out in the queue of the shared session.
@@ -92,12 +92,12 @@ export class AdminSessions {
   }
 
   activity(): Promise<ActivitySample> {
-    return this.#mutex.run(async () => (await this.#monitoring()).activity.sample());
+    return this.#mutex(async () => (await this.#monitoring()).activity.sample());
   }
 
   /** Runs `use` in a short superuser session that does not count as client activity on the compute. */
   visit<T>(database: string, use: (client: Client) => Promise<T>): Promise<T> {
-    return this.#mutex.run(async () => {
+    return this.#mutex(async () => {
       const { activity } = await this.#monitoring();
       const client = await this.open(database);
       activity.ignoreSession();

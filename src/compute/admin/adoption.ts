@@ -21,11 +21,11 @@
  */
 import { existsSync } from 'node:fs';
 import { basename, isAbsolute, join } from 'node:path';
+import pLimit from 'p-limit';
 import { type Client, escapeIdentifier, escapeLiteral } from 'pg';
 import type { AdoptionReport, RoleSpec } from '../../api/control.ts';
 import { deduplicatesBpchar } from '../../api/settings/pg-builds.ts';
 import { allDone, forEachLimited } from '../../base/concurrency/all-done.ts';
-import { Semaphore } from '../../base/concurrency/semaphore.ts';
 import { StrataError } from '../../base/errors.ts';
 import { scramVerifier } from '../../postgres/auth/passwords.ts';
 import { noteLinks } from '../../postgres/catalog/imported-links.ts';
@@ -213,7 +213,7 @@ export async function adoptCluster(options: AdoptOptions): Promise<AdoptionRepor
   const ready = (async (): Promise<Reassignment> => {
     notes.push(...(await adoptRoles(options, heir ?? undefined)));
     await reassignDatabases(client, databases, heir ?? owner.name);
-    return { heir: heir ?? owner.name, columns: await readOwnedColumns(client), turns: new Semaphore(1) };
+    return { heir: heir ?? owner.name, columns: await readOwnedColumns(client), turns: pLimit(1) };
   })();
   const adopting = adoptDatabases(options, databases, ready);
   await allDone([ready, adopting]);

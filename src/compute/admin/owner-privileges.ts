@@ -9,10 +9,10 @@
  * A cluster records its revision of these privileges in a custom setting of the owners' group. A cluster with an older
  * revision, from an earlier release or a point-in-time branch, gets the missing privileges at its next start.
  */
+import type { LimitFunction } from 'p-limit';
 import { type Client, DatabaseError } from 'pg';
 import { PRIVILEGES_REVISION } from '../../api/control.ts';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
-import type { Semaphore } from '../../base/concurrency/semaphore.ts';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { ADMIN_DATABASE, createOwnerGroup, OWNER_GROUP } from './admin.ts';
@@ -238,9 +238,9 @@ export async function grantInDatabase(client: Client): Promise<void> {
 }
 
 /** Revokes `EXCESSIVE_GRANTS`, and returns their objects. Databases take turns, because they share parameters. */
-export async function revokeExcessiveGrants(client: Client, turns: Semaphore): Promise<string[]> {
+export async function revokeExcessiveGrants(client: Client, turns: LimitFunction): Promise<string[]> {
   const { rows } = await client.query<{ name: string; sql: string }>(EXCESSIVE_GRANTS);
-  if (rows.length > 0) await turns.run(() => client.query(rows.map(({ sql }) => sql).join(';')));
+  if (rows.length > 0) await turns(() => client.query(rows.map(({ sql }) => sql).join(';')));
   return [...new Set(rows.map(({ name }) => name))];
 }
 

@@ -11,8 +11,8 @@
  * change, so one query first finds those that do.
  */
 import { randomBytes } from 'node:crypto';
+import type { LimitFunction } from 'p-limit';
 import { type Client, DatabaseError, escapeIdentifier } from 'pg';
-import type { Semaphore } from '../../base/concurrency/semaphore.ts';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 import { ADMIN_ROLE } from '../process/settings.ts';
 
@@ -90,7 +90,7 @@ export interface Reassignment {
   readonly heir: string;
   readonly columns: OwnedColumns;
   /** Lets only one database at a time reassign its objects, because each reassignment alters the receiving role. */
-  readonly turns: Semaphore;
+  readonly turns: LimitFunction;
 }
 
 /** The rows of a catalog for which the SQL `condition` is true. */
@@ -134,9 +134,9 @@ export async function reassignOwned(client: Client, { heir, columns, turns }: Re
     const { rows } = await client.query<OwnedObject>(ownedObjects(candidates));
     for (let at = 0; at < rows.length; at += BATCH) {
       const batch = rows.slice(at, at + BATCH);
-      if ((await turns.run(() => reassign(client, batch, heir))) === undefined) continue;
+      if ((await turns(() => reassign(client, batch, heir))) === undefined) continue;
       for (const object of batch) {
-        const error = await turns.run(() => reassign(client, [object], heir));
+        const error = await turns(() => reassign(client, [object], heir));
         if (error !== undefined) notes.push(await describeFailure(client, object, heir, error));
       }
     }

@@ -1,7 +1,7 @@
 /** Records when a followed branch was not exactly one moment of its source (branches/source-moments.ts). */
 import { isDeepStrictEqual } from 'node:util';
+import pLimit from 'p-limit';
 import type { Deviation } from '../../api/follow/source-state.ts';
-import { Semaphore } from '../../base/concurrency/semaphore.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
 import type { FollowRow } from '../metadata/metadata.ts';
@@ -12,12 +12,12 @@ const PERIODS_MAX = 50;
 
 /** Returns a function that durably records each `FollowProgress.deviations` of a run. */
 export function deviationRecorder(context: ControlContext, records: FollowRecords, { id, timeline_id }: FollowRow) {
-  const [turn, recorded] = [new Semaphore(1), () => records.recorded(id).deviations ?? []];
+  const [turn, recorded] = [pLimit(1), () => records.recorded(id).deviations ?? []];
   let last: readonly string[] = recorded()
     .filter(isOpen)
     .map(({ message }) => message);
   return (messages: readonly string[] | undefined): Promise<void> =>
-    turn.run(async () => {
+    turn(async () => {
       if (messages === undefined || isDeepStrictEqual(messages, last)) return;
       const lsn = await context.storage.headLsn(timeline_id);
       records.record(id, { deviations: continued(recorded(), messages, lsn) });

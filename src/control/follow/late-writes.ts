@@ -8,9 +8,9 @@
  * - A watch is over only after a read that began after its end, or after such reads have kept failing.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import pLimit, { type LimitFunction } from 'p-limit';
 import type { ReadCopyRows } from '../../api/follow/follower.ts';
 import { type CutoverWatch, LATE_BYTES_MAX, LATE_WRITES_MAX, type LateWrite } from '../../api/v2/follow/late-writes.ts';
-import { Semaphore } from '../../base/concurrency/semaphore.ts';
 import { toStrataError } from '../../base/errors.ts';
 import { tunable } from '../../base/process/tunable.ts';
 import type { Marks } from '../../follow/late-writes/marks.ts';
@@ -41,7 +41,7 @@ export interface Watch extends Position {
 
 interface Run {
   readonly stop: AbortController;
-  readonly turn: Semaphore;
+  readonly turn: LimitFunction;
   reader: LateWriteReader | undefined;
 }
 
@@ -97,7 +97,7 @@ export class LateWrites {
 
   start(id: string): void {
     if (this.#runs.has(id)) return;
-    const run = { stop: new AbortController(), turn: new Semaphore(1), reader: undefined };
+    const run = { stop: new AbortController(), turn: pLimit(1), reader: undefined };
     this.#runs.set(id, run);
     this.#poll(id, run.stop.signal).catch((error: unknown) => {
       if (run.stop.signal.aborted) return;
@@ -119,7 +119,7 @@ export class LateWrites {
   async read(id: string, comparesMarks: boolean): Promise<boolean> {
     const run = this.#runs.get(id);
     if (run === undefined) return false;
-    return run.turn.run(async () => {
+    return run.turn(async () => {
       try {
         while (!(await this.#readOnce(id, run)));
         if (comparesMarks) await this.#compareMarks(id, run.stop.signal);

@@ -1,10 +1,10 @@
 /** Records the source's configuration, unlogged sequences and lockouts, for adoption (compute/source-state.ts). */
 import { setTimeout as sleep } from 'node:timers/promises';
 import { isDeepStrictEqual } from 'node:util';
+import pLimit from 'p-limit';
 import { ACCESS, type Access, LOCKOUT_NOTE_MS, lockoutNote, undoLockouts } from '../../api/follow/access.ts';
 import type { FollowObserver, SourceConnection } from '../../api/follow/follower.ts';
 import type { RecordedSource } from '../../api/follow/source-state.ts';
-import { Semaphore } from '../../base/concurrency/semaphore.ts';
 import { ANSWER_TIMEOUT_MS, hiddenSettingsNotes, readSettings, type SourceSettings } from '../source/settings.ts';
 import { visitDatabase } from '../source/visit.ts';
 import { DatabaseVisits, SERVER_STATE, type ServerState } from './database-visits.ts';
@@ -23,7 +23,7 @@ export class SourceWatch {
   readonly #observer: Observer;
   readonly #visits: DatabaseVisits;
   /** Keeps a poll from replacing the newer values of a cutover. */
-  readonly #turns = new Semaphore(1);
+  readonly #turns = pLimit(1);
   #settings: SourceSettings = { values: new Map(), hidden: [] };
   #version: string | undefined;
   #recorded: RecordedSource | undefined;
@@ -52,7 +52,7 @@ export class SourceWatch {
   }
 
   recordChange(databases: 'some' | 'all' = 'all'): Promise<void> {
-    return this.#turns.run(async () => {
+    return this.#turns(async () => {
       const { rows } = await visitDatabase(this.#source, (visit) =>
         visit.read((client) => client.query<ServerState & { access: Access }>(STATE)),
       );

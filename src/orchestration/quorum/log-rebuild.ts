@@ -27,6 +27,7 @@
  * reported loss (`acceptedLsn`). Only at an operator's request does WAL that is corrupt on a majority count as lost.
  */
 import assert from 'node:assert/strict';
+import pLimit from 'p-limit';
 import type { SafekeeperDirectory } from '../../api/safekeeper-set.ts';
 import type { ListedTimeline, PageserverClient, PageserverTimelineStatus } from '../../api/pageserver.ts';
 import {
@@ -113,7 +114,7 @@ export class LogRebuild {
   readonly #batches: StoredBatches;
   readonly #stopWatching: () => void;
   #members: readonly Member[] = [];
-  #running: Promise<void> = Promise.resolve();
+  readonly #mutex = pLimit(1);
 
   constructor(options: LogRebuildOptions) {
     this.#options = options;
@@ -160,12 +161,7 @@ export class LogRebuild {
 
   /** Runs `work` while no other rebuild of lost WAL is running. */
   exclusively<T>(work: () => Promise<T>): Promise<T> {
-    const done = this.#running.then(work);
-    this.#running = done.then(
-      () => {},
-      () => {},
-    );
-    return done;
+    return this.#mutex(work);
   }
 
   /**

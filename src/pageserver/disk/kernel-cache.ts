@@ -10,7 +10,7 @@
  */
 
 import { dirname } from 'node:path';
-import { Semaphore } from '../../base/concurrency/semaphore.ts';
+import pLimit, { type LimitFunction } from 'p-limit';
 import { loadAddon, type NativeSources, NODE_HEADERS } from '../../base/native-library.ts';
 
 export const KERNEL_CACHE_SOURCES: NativeSources = {
@@ -67,7 +67,7 @@ const loading = new Map<string, Promise<void>>();
 /** The times at which chunks were recently loaded, by `chunkName`, oldest first. */
 const loadedAtMs = new Map<string, number>();
 /** The unfinished loads of each timeline directory. */
-const queues = new Map<string, { readonly limit: Semaphore; count: number }>();
+const queues = new Map<string, { readonly limit: LimitFunction; count: number }>();
 
 /** Compiles the addon if necessary, and loads it. Throws if it cannot be loaded from any of the directories. */
 export async function enableBackgroundReads(libraryDirs: readonly string[]): Promise<void> {
@@ -153,7 +153,7 @@ function assertLoaded(path: string, offset: number, length: number): void {
 
 function load(path: string, chunks: readonly number[]): Promise<void> {
   const directory = dirname(path);
-  const queue = queues.get(directory) ?? { limit: new Semaphore(LOADS_MAX), count: 0 };
+  const queue = queues.get(directory) ?? { limit: pLimit(LOADS_MAX), count: 0 };
   queues.set(directory, queue);
   queue.count++;
   const names = chunks.map((chunk) => chunkName(path, chunk));
@@ -162,8 +162,8 @@ function load(path: string, chunks: readonly number[]): Promise<void> {
     if (--queue.count === 0) queues.delete(directory);
     markLoaded(names);
   };
-  const loaded = queue.limit
-    .run(() => new Promise<void>((resolve) => addon!.load(path, start, end - start, resolve)))
+  const loaded = queue
+    .limit(() => new Promise<void>((resolve) => addon!.load(path, start, end - start, resolve)))
     .then(finish, finish);
   for (const name of names) loading.set(name, loaded);
   return loaded;

@@ -14,6 +14,7 @@
 
 import { rm, stat } from 'node:fs/promises';
 import { setTimeout as sleep } from 'node:timers/promises';
+import pLimit from 'p-limit';
 import type { Generations } from '../../api/generations.ts';
 import type { ObjectStoreStatus } from '../../api/pageserver.ts';
 import { renameDurably } from '../../base/disk/durable-file.ts';
@@ -36,7 +37,6 @@ import { objectNameOf } from './remote-index.ts';
 import { indexesInStore, newestIndex, readIndex } from './timeline-objects.ts';
 import { GenerationTakenError, TimelineUpload } from './timeline-upload.ts';
 import type { Loss, Pass, UploadedTimeline } from './timeline-upload.ts';
-import { Semaphore } from '../../base/concurrency/semaphore.ts';
 
 export interface RemoteOptions {
   readonly store: ObjectStore;
@@ -77,12 +77,12 @@ export interface Remotes {
 
 /** Limits the layers that are uploaded and downloaded at a time. */
 export class Transfers {
-  readonly uploads = new Semaphore(LAYER_UPLOADS_MAX);
-  readonly fetches = new Semaphore(FETCHES_MAX);
+  readonly uploads = pLimit(LAYER_UPLOADS_MAX);
+  readonly fetches = pLimit(FETCHES_MAX);
   /** Reads wait for byte ranges, so these do not queue behind the downloads of whole layers. */
-  readonly ranges = new Semaphore(RANGES_MAX);
+  readonly ranges = pLimit(RANGES_MAX);
   /** Limits the layers whose remaining byte ranges are downloaded in the background, to leave room for reads. */
-  readonly completions = new Semaphore(COMPLETIONS_MAX);
+  readonly completions = pLimit(COMPLETIONS_MAX);
 }
 
 const PASSES_MAX = 4;
@@ -334,8 +334,8 @@ export class Remote implements Remotes {
     let fetching = this.#fetches.get(path);
     if (fetching === undefined) {
       const name = objectNameOf(timeline.index, stored);
-      fetching = this.#transfers.fetches
-        .run(() => this.#download(name, path, layer.sizeBytes, stored.crc32))
+      fetching = this.#transfers
+        .fetches(() => this.#download(name, path, layer.sizeBytes, stored.crc32))
         .finally(() => this.#fetches.delete(path));
       this.#fetches.set(path, fetching);
     }
@@ -349,12 +349,12 @@ export class Remote implements Remotes {
     if (stored === undefined) throw new ObjectStoreError('not-found', 'no uploaded index references the layer');
     const name = objectNameOf(timeline.index, stored);
     const options = { signal: this.#stop.signal, timeoutMs: RANGE_TIMEOUT_MS, objectSizeBytes: layer.sizeBytes };
-    return this.#transfers.ranges.run(() => this.#options.store.getRange(name, start, end, options));
+    return this.#transfers.ranges(() => this.#options.store.getRange(name, start, end, options));
   }
 
   /** Runs a download of a layer's remaining byte ranges, once few enough others are running. */
   inBackground<T>(download: () => Promise<T>): Promise<T> {
-    return this.#transfers.completions.run(download);
+    return this.#transfers.completions(download);
   }
 
   /** Returns the CRC32 of the layer's object, or undefined if no uploaded index references the layer. */
@@ -402,7 +402,7 @@ export class Remote implements Remotes {
         store,
         generation,
         since,
-        inTurn: (work) => this.#transfers.uploads.run(work),
+        inTurn: (work) => this.#transfers.uploads(work),
         onDamage: (damage) => this.onDamage?.(damage),
         ...(onStep === undefined ? {} : { onStep }),
       });

@@ -8,7 +8,7 @@
  * repeats the flush, and reports its own error.
  */
 
-import { Semaphore } from '../../base/concurrency/semaphore.ts';
+import pLimit, { type LimitFunction } from 'p-limit';
 import type { Logger } from '../../base/log.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
 import type { MemoryLayer, MemoryLayerCopy } from '../layers/memory-layer.ts';
@@ -28,24 +28,22 @@ export class ThreadFlusher {
   readonly #fromBytes: number;
   readonly #pool: ThreadPool<FlushJob, LayerDescription[]>;
   /** Allows one flush per thread, which bounds the memory of the copies. */
-  readonly #limit: Semaphore;
+  readonly #limit: LimitFunction;
 
   constructor(log: Logger, threadCount: number, fromBytes = THREAD_FROM_BYTES) {
     this.#log = log;
     this.#fromBytes = threadCount === 0 ? Infinity : fromBytes;
     this.#pool = new ThreadPool(new URL('flush-thread.ts', import.meta.url), threadCount, log);
-    this.#limit = new Semaphore(Math.max(1, threadCount));
+    this.#limit = pLimit(Math.max(1, threadCount));
   }
 
   /** Has the same result as `flushMemoryLayer`. */
   async flush(layer: MemoryLayer, options: FlushOptions): Promise<LayerDescription[]> {
     if (layer.sizeBytes < this.#fromBytes) return flushMemoryLayer(layer, options);
-    const layers = await this.#limit
-      .run(async () => this.#send(await layer.copy(), options))
-      .catch((error: unknown) => {
-        this.#log.warn({ err: error }, 'could not pass a flush to a worker thread');
-        return undefined;
-      });
+    const layers = await this.#limit(async () => this.#send(await layer.copy(), options)).catch((error: unknown) => {
+      this.#log.warn({ err: error }, 'could not pass a flush to a worker thread');
+      return undefined;
+    });
     return layers ?? flushMemoryLayer(layer, options);
   }
 

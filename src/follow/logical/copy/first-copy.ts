@@ -1,6 +1,6 @@
 /** Fills the tables of the first copy. Each range goes straight into its table, in a transaction of its own. */
+import pLimit from 'p-limit';
 import { forEachLimited } from '../../../base/concurrency/all-done.ts';
-import { Semaphore } from '../../../base/concurrency/semaphore.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { SchemaObject } from '../../../pg-tools/schema/objects.ts';
 import type { Parts } from '../parts.ts';
@@ -20,7 +20,7 @@ export class FirstCopy {
   readonly #parts: Parts;
   readonly #writers: SessionPool<TargetSession>;
   /** For the main session, and for the tables that only one session at a time can open. */
-  readonly #exclusive = new Semaphore(1);
+  readonly #exclusive = pLimit(1);
 
   constructor(parts: Parts) {
     this.#parts = parts;
@@ -68,7 +68,7 @@ export class FirstCopy {
       signature: [own!.oid, streamedForm(table), table.storage].join(),
       sink: this.#sink(object, (isFirst) => (hasRanges = !isFirst)),
     });
-    await this.#exclusive.run(async () => {
+    await this.#exclusive(async () => {
       await target.begin();
       await new RowLoader(this.#parts, object).complete(rows);
       await written.restore();
@@ -97,7 +97,7 @@ export class FirstCopy {
           },
         };
         const write = () => written.open(nameOf(object)).then(() => work(writer));
-        return (await written.describe(nameOf(object))).isExclusive ? this.#exclusive.run(write) : write();
+        return (await written.describe(nameOf(object))).isExclusive ? this.#exclusive(write) : write();
       });
   }
 }

@@ -7,8 +7,8 @@
  *   PATH            `Started` or `Finished`
  *   PATH START      a range that is stored, as a `StoredRange`
  */
+import pLimit, { type LimitFunction } from 'p-limit';
 import { allDone } from '../../../base/concurrency/all-done.ts';
-import { Semaphore } from '../../../base/concurrency/semaphore.ts';
 import { sharedRead } from '../../../base/concurrency/shared-read.ts';
 import type { Chunks } from '../../../pg-tools/raw-query.ts';
 import type { Copy, SchemaObject } from '../../../pg-tools/schema/objects.ts';
@@ -68,12 +68,12 @@ export class TableReader {
   /** The number of snapshots that read at the same time. */
   readonly jobs: number;
   readonly #parts: ReadingParts;
-  readonly #turns: Semaphore;
+  readonly #turns: LimitFunction;
   /** How often each unfinished read has begun its ranges, by `attemptOf`. */
   readonly #startCounts = new Map<string, number>();
 
   constructor(parts: ReadingParts, jobs: number) {
-    [this.#parts, this.jobs, this.#turns] = [parts, jobs, new Semaphore(jobs)];
+    [this.#parts, this.jobs, this.#turns] = [parts, jobs, pLimit(jobs)];
   }
 
   /** Returns the result of an earlier read. */
@@ -128,9 +128,7 @@ export class TableReader {
   async #resumable(read: Read): Promise<Started | Finished | undefined> {
     const [record, { object }] = [await this.#recall(read), read];
     if (record?.start === undefined) return record;
-    const open = await this.#turns.run(() =>
-      this.#parts.snapshots.use(object, (snapshot) => snapshot.openLocked(object)),
-    );
+    const open = await this.#turns(() => this.#parts.snapshots.use(object, (snapshot) => snapshot.openLocked(object)));
     return open.version === record.start.version ? record : undefined;
   }
 
@@ -208,7 +206,7 @@ export class TableReader {
     const corrector = new Corrector(this.#parts, object, start, isCorrectable(read));
     for (;;) {
       signal?.throwIfAborted();
-      const copy = await this.#turns.run(() => corrector.round(path, projection, assertSame));
+      const copy = await this.#turns(() => corrector.round(path, projection, assertSame));
       if (copy === undefined) continue;
       const rows = { copy, pieces, corrections: corrector.corrections };
       await this.#parts.backlog.secure(copy.barrier);
@@ -225,7 +223,7 @@ export class TableReader {
   ): Promise<T> {
     const { snapshots, backlog, scratch } = this.#parts;
     const { object, sink = blobSink(scratch, path) } = read;
-    return this.#turns.run(() =>
+    return this.#turns(() =>
       sink(path === read.path, async (writer) => {
         read.signal?.throwIfAborted();
         const { record, barrier } = await snapshots.use(object, async (snapshot) => ({

@@ -1,11 +1,12 @@
 /** Statements that run often in one session of the source, and whose texts change with its schema. */
+import pLimit from 'p-limit';
 import type { Client } from 'pg';
 import { ask } from './sessions.ts';
 
 export class PreparedStatements {
   readonly #client: Client;
   readonly #texts = new Map<string, string>();
-  #last: Promise<unknown> = Promise.resolve();
+  readonly #mutex = pLimit(1);
 
   constructor(client: Client) {
     this.#client = client;
@@ -13,8 +14,7 @@ export class PreparedStatements {
 
   /** Runs `sql`, which replaces the previous statement of that name. */
   run<Row>(name: string, sql: string): Promise<Row[]> {
-    const run = (): Promise<Row[]> => this.#run(name, sql);
-    return (this.#last = this.#last.then(run, run));
+    return this.#mutex(() => this.#run<Row>(name, sql));
   }
 
   async #run<Row>(name: string, sql: string): Promise<Row[]> {

@@ -11,8 +11,8 @@
 import { randomUUID } from 'node:crypto';
 import { promisify } from 'node:util';
 import { constants, zstdCompress, zstdDecompress } from 'node:zlib';
+import pLimit from 'p-limit';
 import type { Client } from 'pg';
-import { Semaphore } from '../../../base/concurrency/semaphore.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { FOLLOW_STATE } from '../../../api/follow/state-table.ts';
 import type { Chunks } from '../../../pg-tools/raw-query.ts';
@@ -38,7 +38,7 @@ export function takenOver(): StrataError {
 export class Scratch {
   readonly #client: Client;
   readonly #runId: string;
-  readonly #turns = new Semaphore(1);
+  readonly #turns = pLimit(1);
 
   constructor(client: Client, runId: string) {
     this.#client = client;
@@ -86,7 +86,7 @@ export class Scratch {
 
   /** Runs a statement as the superuser. It must not evaluate any of the source's code. */
   query<Row>(sql: string, values: unknown[]): Promise<Row[]> {
-    return this.#turns.run(async () => (await this.#client.query(sql, values)).rows as Row[]);
+    return this.#turns(async () => (await this.#client.query(sql, values)).rows as Row[]);
   }
 
   async #put(key: string, value: string, client?: Client): Promise<void> {

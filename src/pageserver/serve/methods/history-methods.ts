@@ -1,7 +1,7 @@
 /** The RPC methods that list and find commits. */
 import { addAbortListener } from 'node:events';
+import pLimit, { type LimitFunction } from 'p-limit';
 import type { HistoryRange } from '../../../api/history/commits.ts';
-import { Semaphore } from '../../../base/concurrency/semaphore.ts';
 import { StrataError } from '../../../base/errors.ts';
 import type { RpcContext, RpcReply } from '../../../base/net/rpc.ts';
 import { findCommit, findRemoval } from '../history/find-commits.ts';
@@ -18,7 +18,7 @@ interface SearchParams {
 const SEARCHES_PER_PROJECT = 2;
 
 export function historyMethods({ timelines, repairing }: MethodContext) {
-  const projects = new Map<string, { readonly limit: Semaphore; count: number }>();
+  const projects = new Map<string, { readonly limit: LimitFunction; count: number }>();
   const searches = new Map<string, AbortController>();
   const stop = (searchId: string): void =>
     searches.get(searchId)?.abort(new StrataError('unavailable', 'the search of the history was stopped'));
@@ -28,13 +28,13 @@ export function historyMethods({ timelines, repairing }: MethodContext) {
       const timeline = timelines.get(request.timelineId);
       const { signal } = searches.set(request.searchId, new AbortController()).get(request.searchId)!;
       using _ = addAbortListener(context.signal, () => stop(request.searchId));
-      const project = projects.get(timeline.tenantId) ?? { limit: new Semaphore(SEARCHES_PER_PROJECT), count: 0 };
+      const project = projects.get(timeline.tenantId) ?? { limit: pLimit(SEARCHES_PER_PROJECT), count: 0 };
       projects.set(timeline.tenantId, project);
       project.count++;
       try {
         await timeline.waitLsn(request.toLsn, LSN_WAIT_MS, signal);
         const scan = new HistoryScan(timeline, repairing, signal);
-        const result = await project.limit.run(() => scan.inRetained(request, (retained) => search(scan, retained)));
+        const result = await project.limit(() => scan.inRetained(request, (retained) => search(scan, retained)));
         return { result: result ?? null };
       } finally {
         searches.delete(request.searchId);
