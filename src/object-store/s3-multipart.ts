@@ -14,6 +14,7 @@ import {
 } from '@aws-sdk/client-s3';
 import type { CompletedPart, MultipartUpload, S3Client } from '@aws-sdk/client-s3';
 import pLimit from 'p-limit';
+import pRetry from 'p-retry';
 import { isObjectError, ObjectStoreError } from './object-store.ts';
 import type { ObjectInfo, Source } from './object-store.ts';
 import { checksumOf, checksumToBase64 } from './s3-checksum.ts';
@@ -48,14 +49,12 @@ const ABORT_TIMEOUT_MS = 10_000;
  * Uploads the file as an S3 multipart upload. If the server forgets the upload before it is completed, starts again
  * from the first part, for up to `UPLOAD_ATTEMPTS` attempts.
  */
-export async function uploadInParts(connection: S3Connection, upload: Upload): Promise<void> {
-  for (let attempt = 1; ; attempt++) {
-    try {
-      return await uploadOnce(connection, upload);
-    } catch (error) {
-      if (!isUploadGone(error) || attempt === UPLOAD_ATTEMPTS) throw error;
-    }
-  }
+export function uploadInParts(connection: S3Connection, upload: Upload): Promise<void> {
+  return pRetry(() => uploadOnce(connection, upload), {
+    retries: UPLOAD_ATTEMPTS - 1,
+    minTimeout: 0,
+    shouldRetry: ({ error }) => isUploadGone(error),
+  });
 }
 
 /** Aborts the uploads under the prefix that began before a time on the server's clock, and returns their number. */

@@ -9,6 +9,7 @@ import { randomBytes } from 'node:crypto';
 import { readdirSync, unlinkSync } from 'node:fs';
 import { mkdir, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
+import pRetry from 'p-retry';
 import { isDiskFull, readDiskSpace } from './disk-space.ts';
 
 export interface Room {
@@ -63,13 +64,11 @@ export class DiskReserve {
     const timer = setInterval(() => this.makeRoom(), TOP_UP_INTERVAL_MS).unref();
     try {
       this.makeRoom();
-      for (let attempt = 1; ; attempt++) {
-        try {
-          return await work();
-        } catch (error) {
-          if (!isDiskFull(error) || attempt === MAX_ATTEMPTS || !this.release(STEP.bytes / PIECE_BYTES)) throw error;
-        }
-      }
+      return await pRetry(() => work(), {
+        retries: MAX_ATTEMPTS - 1,
+        minTimeout: 0,
+        shouldRetry: ({ error }) => isDiskFull(error) && this.release(STEP.bytes / PIECE_BYTES),
+      });
     } finally {
       clearInterval(timer);
     }

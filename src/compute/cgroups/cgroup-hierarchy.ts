@@ -4,7 +4,7 @@
  */
 import { readdir, readFile, rmdir, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { setTimeout as sleep } from 'node:timers/promises';
+import pRetry from 'p-retry';
 import type { ComputeLoad } from '../../api/settings/compute-sizes.ts';
 
 export type GroupUsage = Omit<ComputeLoad, 'sessionCount'>;
@@ -107,16 +107,14 @@ export async function removeAll(directory: string, prefix: string): Promise<void
 }
 
 export async function remove(group: string): Promise<void> {
-  for (let tries = 1; ; tries++) {
-    try {
-      return await rmdir(group);
-    } catch (error) {
-      const { code } = error as NodeJS.ErrnoException;
-      if (code === 'ENOENT') return;
-      if (code !== 'EBUSY' || tries === REMOVE_TRIES) throw error;
-    }
-    await sleep(REMOVE_PAUSE_MS);
-  }
+  await pRetry(() => rmdir(group), {
+    retries: REMOVE_TRIES - 1,
+    minTimeout: REMOVE_PAUSE_MS,
+    factor: 1,
+    shouldRetry: ({ error }) => (error as NodeJS.ErrnoException).code === 'EBUSY',
+  }).catch((error: NodeJS.ErrnoException) => {
+    if (error.code !== 'ENOENT') throw error;
+  });
 }
 
 /** Reads a file, and returns an empty string on failure, for example after the process has exited. */
