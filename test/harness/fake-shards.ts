@@ -37,6 +37,8 @@ export class FakeShards implements ComputeShards {
    * further `clean` calls that report that rows of other shards still remain.
    */
   readonly foreignBatches = new Map<string, number>();
+  /** The time that a shard's clock was told to pass, by call: `start ep-…` or `commit NAME`. */
+  readonly awaitedUs = new Map<string, number | undefined>();
   readonly #specs: Map<string, ComputeSpec>;
   readonly #changeCatalog: ChangeCatalog;
   /** Pending catalog changes, by the name of their prepared transaction. */
@@ -62,7 +64,9 @@ export class FakeShards implements ComputeShards {
     return 2;
   }
 
-  async finishStart(): Promise<void> {}
+  async finishStart(endpointId: string, lastCommitUs?: number): Promise<void> {
+    this.awaitedUs.set(`start ${endpointId}`, lastCommitUs);
+  }
 
   async referenceCopies(): Promise<ReferenceCopies> {
     return { turn: '0', checksums: {} };
@@ -111,7 +115,8 @@ export class FakeShards implements ComputeShards {
     return this.decisions.get(name) ?? 'rollback';
   }
 
-  async finish(endpointId: string, name: string, decision: 'commit' | 'rollback'): Promise<void> {
+  async finish(endpointId: string, name: string, decision: 'commit' | 'rollback', afterUs?: number): Promise<void> {
+    this.awaitedUs.set(`${decision} ${name}`, afterUs);
     const { timelineId } = await this.#call(`${decision} ${name}`, endpointId);
     this.preparedNames.set(
       timelineId,

@@ -19,6 +19,8 @@ import { LockWaits } from './lock-waits.ts';
 import { rangeText, ShardWork } from './shard-work.ts';
 
 const DRAIN_POLL_MS = 1;
+/** The pageserver treats a larger step back in the commit timestamps as a correction of the clock. */
+const START_WAIT_MAX_US = 10_000_000;
 const UNDEFINED_OBJECT = '42704';
 const LOCK_NOT_AVAILABLE = '55P03';
 /**
@@ -55,9 +57,10 @@ export class LocalComputeShards implements ComputeShards {
     return this.#inSession(endpointId, database, uninstall);
   }
 
-  async finishStart(endpointId: string): Promise<void> {
+  async finishStart(endpointId: string, lastCommitUs?: number): Promise<void> {
     const { fence, session } = this.#shard(endpointId);
     const client = await session();
+    if (lastCommitUs !== undefined) await clockAfter(client, lastCommitUs, START_WAIT_MAX_US);
     await upgrade(client);
     await continueSequences(client, fence.spec);
   }

@@ -59,3 +59,6 @@ export interface Declaration {
    */
   readonly functions: readonly string[];
 }
+
+/** A cluster admits clocks within a minute of the leader's. A larger difference means that a clock was set back. */
+export const CLOCK_DIFFERENCE_MAX_US = 120_000_000;

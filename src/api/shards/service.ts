@@ -25,8 +25,11 @@ export interface ComputeShards {
    *
    * It upgrades the sharding SQL objects that an earlier release installed. If a split was undone, this shard has
    * absorbed a removed shard. Its sequences are then also advanced to the values that the removed shard had reached.
+   *
+   * It first waits until the shard's clock is past `lastCommitUs`. The previous primary may have run on a host whose
+   * clock is ahead, and a copy at a time needs the shard's commit timestamps in order.
    */
-  finishStart(endpointId: string): Promise<void>;
+  finishStart(endpointId: string, lastCommitUs?: number): Promise<void>;
   /**
    * Reads the checksums of the reference tables on a shard's primary. First waits for the two-phase commits in progress
    * to finish.

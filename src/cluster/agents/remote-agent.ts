@@ -216,7 +216,7 @@ function remoteShards({ table }: RemoteAgentOptions): ComputeShards {
     install: async (id, database, declaration) => at(id).install(id, database, declaration),
     uninstall: async (id, database) => at(id).uninstall(id, database),
     firstFreeNumber: async (id, database) => at(id).firstFreeNumber(id, database),
-    finishStart: async (id) => at(id).finishStart(id),
+    finishStart: async (id, lastCommitUs) => at(id).finishStart(id, lastCommitUs),
     referenceCopies: async (id) => at(id).referenceCopies(id),
     assign: async (id, spec) => (table.agentOf(id) === undefined ? undefined : at(id).assign(id, spec)),
     drain: async (id, version, drain) => at(id).drain(id, version, drain),

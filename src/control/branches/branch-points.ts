@@ -58,10 +58,11 @@ export class BranchPoints {
   /**
    * Resolves an LSN or a time to a point in the branch's history, or returns the head if neither is given. Throws
    * `bad-request` or `history-gone` with the available range. Throws `forbidden` if an unrestricted branch would lead
-   * into the history of a restricted one.
+   * into the history of a restricted one. A point after `lsnMax` is moved back to that LSN.
    */
-  async find(branch: BranchRow, at: PointOptions): Promise<PointInHistory> {
-    const point = await this.findAnywhere(branch, at);
+  async find(branch: BranchRow, at: PointOptions, lsnMax = Infinity): Promise<PointInHistory> {
+    let point = await this.findAnywhere(branch, at);
+    if (point.lsn > lsnMax) point = { ...point, ...this.#owned(point.branch, lsnMax), isHead: false };
     if (branch.restricted === 1 || point.branch.restricted + point.keeper.restricted === 0) return point;
     if (point.keeper.restricted === 1) throw restrictedHistory(branch, point.keeper);
     let first = point.keeper;
@@ -74,7 +75,7 @@ export class BranchPoints {
       point.timestampUs === undefined
         ? parsedLsn(at.lsn!) >= (await storage.lastCommitLsn(first.timeline_id, lsn))
         : point.timestampUs >= ((await storage.timestampOfLsn(first.timeline_id, lsn)) ?? 0);
-    if (isFirstState) return { ...point, branch: first, lsn };
+    if (isFirstState && lsn <= lsnMax) return { ...point, branch: first, lsn };
     throw restrictedHistory(branch, point.branch);
   }
 

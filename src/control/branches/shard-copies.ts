@@ -12,6 +12,7 @@ import type { Endpoints } from '../endpoints/endpoints.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';
 import { storedOwnerOf } from '../metadata/conditions.ts';
 import {
+  HOME_SHARD,
   insertLayout,
   servingShards,
   shardColumns,
@@ -45,7 +46,9 @@ export class ShardCopies {
     const shards = cut.layout.shards.map((shard, index) =>
       index === 0 ? shard : { ...shard, branchId: this.#insertShard(home, shard.name, cut, cut.points[index - 1]!) },
     );
-    const origin = { sinceUs: cut.timeUs, commitUs: undefined, sourceTimelineId: cut.layout.timelineId };
+    const lsns = [home.ancestor_lsn, ...cut.points.map(({ lsn }) => lsn)];
+    const switchLsns = Object.fromEntries(lsns.map((lsn, index) => [shards[index]?.name ?? HOME_SHARD, lsn]));
+    const origin = { sinceUs: cut.timeUs, commitUs: undefined, switchLsns, sourceTimelineId: cut.layout.timelineId };
     insertLayout(metadata, { ...cut.layout, ...origin, timelineId: home.timeline_id, shards });
     this.#endpoints.shards.createMissing(home);
   }

@@ -2,6 +2,7 @@
  * Finds a consistent cut: a point in each shard of a branch such that no two-phase commit is only partly included
  * (docs/internals/sharding.md). This module writes nothing.
  */
+import { CLOCK_DIFFERENCE_MAX_US } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
@@ -13,6 +14,7 @@ import { backupsOf } from '../metadata/conditions.ts';
 import {
   currentLayout,
   hasShardHistory,
+  HOME_SHARD,
   homeOf,
   lastLayout,
   type Layout,
@@ -77,7 +79,7 @@ export class ShardCuts {
     const isHead = at.lsn === undefined && at.timestamp === undefined;
     if (isHead && lastLayout(metadata, branch.timeline_id) !== undefined) return this.#atHead(branch);
     const point = await this.#points.find(branch, at);
-    if (point.timestampUs !== undefined) return this.#atTime(point, point.timestampUs);
+    if (point.timestampUs !== undefined) return this.#atTime(branch, point, point.timestampUs);
     // Check again whether the branch has a shard layout, because it may have been sharded during the `await`.
     return isHead && lastLayout(metadata, branch.timeline_id) !== undefined ? this.#atHead(branch) : point;
   }
@@ -208,20 +210,45 @@ export class ShardCuts {
     });
   }
 
-  async #atTime(point: PointInHistory, timeUs: number): Promise<CopyPoint> {
+  async #atTime(home: BranchRow, found: PointInHistory, timeUs: number): Promise<CopyPoint> {
     const { metadata } = this.#context;
-    const layout = layoutAt(metadata, point.keeper.timeline_id, timeUs);
+    const { layout, endLsns, endUs } = layoutAt(metadata, found.keeper.timeline_id, timeUs, found.lsn);
+    const point = await this.#withinLayout(home, found, endLsns[HOME_SHARD], endUs);
     if (layout === undefined) return point;
-    const pointOf = async ({ branchId }: Layout['shards'][number]): Promise<ShardPoint> => {
+    const pointOf = async ({ name, branchId }: Layout['shards'][number]): Promise<ShardPoint> => {
       const source = metadata.byId('branches', branchId);
       if (source === undefined) throw shardsGone(timeUs);
       if (source.restricted > point.keeper.restricted) {
         throw restrictedHistory(point.keeper, homeOf(metadata, source) ?? source);
       }
-      const { branch, lsn } = await this.#points.find(source, { timestamp: formatTimestampUs(timeUs) });
+      const own = await this.#points.find(source, { timestamp: formatTimestampUs(timeUs) });
+      const { branch, lsn } = await this.#withinLayout(source, own, endLsns[name], endUs);
       return { source, timelineId: branch.timeline_id, lsn };
     };
     const points = await Promise.all(layout.shards.slice(1).map(pointOf));
     return { ...point, cut: { layout, timeUs, points, isHead: false } };
+  }
+
+  /**
+   * Moves a shard's point in time back to `endLsn`, at which the layout of that time ended. If the shard's clock is
+   * behind, the point can have commits of the next layout, although that layout only begins at `endUs`.
+   */
+  async #withinLayout(shard: BranchRow, point: PointInHistory, endLsn: Lsn | undefined, endUs: number) {
+    if (endLsn === undefined || point.lsn <= endLsn) return point;
+    const { storage } = this.#context;
+    const [{ timeline_id: timelineId }, timeUs] = [point.branch, point.timestampUs!];
+    const lastCommitUs = await storage.timestampOfLsn(timelineId, point.lsn);
+    const isLongBefore = endUs - (lastCommitUs ?? 0) > CLOCK_DIFFERENCE_MAX_US;
+    if (endLsn < (await storage.status(timelineId)).oldestLsn) {
+      // Storage keeps only the head of a shard that has had no commit during the retention period.
+      if (isLongBefore) return point;
+      throw shardsGone(timeUs);
+    }
+    const timestamp = formatTimestampUs(timeUs);
+    if (isLongBefore && lastCommitUs !== (await storage.timestampOfLsn(timelineId, endLsn))) {
+      const problem = `the shards of ${timestamp} are unknown, because a clock was set back after they changed`;
+      throw new StrataError('bad-request', `${problem}: specify a time after ${formatTimestampUs(endUs)}`);
+    }
+    return this.#points.find(shard, { timestamp }, endLsn);
   }
 }

@@ -7,6 +7,7 @@ import { isDeepStrictEqual } from 'node:util';
 import type { ComputeSpec, StartedCompute } from '../../api/control.ts';
 import { StrataError } from '../../base/errors.ts';
 import { within } from '../../base/time-limit.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
 import type { ControlContext } from '../core/context.ts';
 import { currentLayout, homeOf, isShard } from '../metadata/shard-layouts.ts';
 import type { BranchRow, EndpointRow } from '../metadata/metadata.ts';
@@ -14,6 +15,7 @@ import type { ShardEndpoints } from './shard-endpoints.ts';
 
 const DECISION_TIMEOUT_MS = 30_000;
 const DECISION_POLL_MS = 50;
+const LAST_COMMIT_TIMEOUT_MS = 2000;
 
 type WithCompute = <T>(branch: BranchRow, use: (endpoint: EndpointRow) => Promise<T>) => Promise<T>;
 
@@ -71,7 +73,7 @@ export class ShardStarts {
    * ones.
    */
   async finishPrepared(home: BranchRow, endpointId: string, olderThanMs: number): Promise<string[]> {
-    const { computeShards, log } = this.#context;
+    const { computeShards, storage, log } = this.#context;
     const names = await computeShards.prepared(endpointId, olderThanMs);
     if (names.length === 0) return [];
     const finishAll = async ({ id: homeId }: EndpointRow): Promise<string[]> => {
@@ -79,8 +81,10 @@ export class ShardStarts {
       for (const name of names) {
         const decision = await computeShards.decision(homeId, name);
         this.#rejectRestored(home, homeId);
+        // A copy at a time must not have the commit without the home shard's decision.
+        const afterUs = decision === 'commit' ? await this.#lastCommitUs(home, (id) => storage.headLsn(id)) : undefined;
         if (decision === 'undecided') undecided.push(name);
-        else await computeShards.finish(endpointId, name, decision);
+        else await computeShards.finish(endpointId, name, decision, afterUs);
         log.debug({ endpointId, name, decision }, 'asked the home shard about a prepared transaction');
       }
       return undecided;
@@ -95,7 +99,7 @@ export class ShardStarts {
   }
 
   async #prepare({ endpointId, branchId, readOnly, shard }: ComputeSpec): Promise<void> {
-    const { metadata, computeShards, log } = this.#context;
+    const { metadata, computeShards, storage, log } = this.#context;
     const branch = metadata.byId('branches', branchId)!;
     // Changes of the shard layout are not sent to computes that are still starting. So if this compute's shard
     // configuration has changed since its start began, send the current one now.
@@ -106,11 +110,23 @@ export class ShardStarts {
     // transactions.
     if (current === undefined || readOnly === true || current.buckets.end === 0) return;
     if (isShard(branch)) await this.#finishAllPrepared(homeOf(metadata, branch)!, endpointId);
+    // A start on another host has waited for the pageserver to ingest all earlier commits.
+    const lastCommitUs = await this.#lastCommitUs(branch, async (id) => (await storage.status(id)).newestLsn);
     // Only log a failure to upgrade the shard's schema: the shard works without the upgrade, and its next start repeats
     // it.
     await computeShards
-      .finishStart(endpointId)
+      .finishStart(endpointId, lastCommitUs)
       .catch((error: unknown) => log.warn({ endpointId, err: error }, 'could not upgrade the schema of a shard'));
+  }
+
+  /** Returns undefined if the pageserver does not respond, because a running shard must work without it. */
+  #lastCommitUs({ timeline_id: id }: BranchRow, lsnOf: (id: string) => Promise<Lsn>): Promise<number | undefined> {
+    const { storage, log } = this.#context;
+    const time = lsnOf(id).then((lsn) => storage.timestampOfLsn(id, lsn));
+    return within(LAST_COMMIT_TIMEOUT_MS, time, 'reading the time of the last commit').catch((error: unknown) => {
+      log.warn({ timelineId: id, err: error }, "could not read the time of a shard's last commit");
+      return undefined;
+    });
   }
 
   async #finishAllPrepared(home: BranchRow, endpointId: string): Promise<void> {

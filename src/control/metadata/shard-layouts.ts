@@ -7,6 +7,7 @@
  */
 import type { BucketRange, ShardSpec } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
 import { db, lit, type Parameter, prepared } from './query.ts';
 import type { BranchRow, Row, Metadata } from './metadata.ts';
 import { heldBy, ownerOfTimeline } from './conditions.ts';
@@ -19,13 +20,21 @@ export interface Shard extends BucketRange {
   readonly branchId: string | null;
 }
 
+/** An LSN for each shard, by name. */
+export type ShardLsns = Readonly<Record<string, Lsn>>;
+
 export interface Layout {
   readonly timelineId: string;
   readonly version: number;
   /** The time of the switch on the control plane's clock, but not before `commitUs`. */
   readonly sinceUs: number;
-  /** If the switch has moved buckets, the timestamp of the last commit before it in the shard that got them. */
+  /** If the switch has moved buckets, the latest timestamp of the commits before it in their two shards. */
   readonly commitUs?: number | undefined;
+  /**
+   * The heads of the shards at the switch, or the branch points of a copy. No earlier layout applies beyond these LSNs.
+   * Undefined if a release before 0.20.0 has stored the layout.
+   */
+  readonly switchLsns?: ShardLsns | undefined;
   /**
    * If the branch was copied from a sharded branch, its first shard layout stores here the ID of the timeline that has
    * the earlier layouts.
@@ -39,6 +48,15 @@ export interface Layout {
    * never reused.
    */
   readonly nextNumber: number;
+}
+
+export interface PastLayout {
+  /** Undefined before the first `strata shards init`. */
+  readonly layout: Layout | undefined;
+  /** The last LSN of each shard to which the layout applies, if it is known. */
+  readonly endLsns: ShardLsns;
+  /** The start of the next layout, or Infinity. */
+  readonly endUs: number;
 }
 
 const newestFirst = (timelineId: Parameter<string>) =>
@@ -72,17 +90,27 @@ export function layoutsOf(metadata: Metadata, timelineId: string): Layout[] {
 }
 
 /**
- * Returns the layout at a time, or undefined before the first `strata shards init`. Throws `history-gone` if that
- * layout was removed.
+ * Returns the layout at a time, to which the home shard resolves as `homeLsn`. Throws `history-gone` if that layout was
+ * removed.
  */
-export function layoutAt(metadata: Metadata, timelineId: string, timeUs: number): Layout | undefined {
+export function layoutAt(metadata: Metadata, timelineId: string, timeUs: number, homeLsn: Lsn): PastLayout {
+  const endLsns: Record<string, Lsn> = {};
+  let endUs = Infinity;
   let layouts = layoutsOf(metadata, timelineId);
-  if (layouts.length === 0) return undefined;
-  for (let oldest = layouts.at(-1); oldest !== undefined; oldest = layouts.at(-1)) {
-    const found = layouts.find((layout) => startUsOf(layout) <= timeUs);
-    if (found !== undefined) return found;
-    if (oldest.sourceTimelineId === null && oldest.version === 1) return undefined;
-    layouts = oldest.sourceTimelineId === null ? [] : layoutsOf(metadata, oldest.sourceTimelineId);
+  if (layouts.length === 0) return { layout: undefined, endLsns, endUs };
+  while (layouts.length > 0) {
+    for (const layout of layouts) {
+      const { shards, switchLsns = {} } = layout;
+      // Without other shards, the LSN of the home shard shows that the switch has happened, whatever the clocks say.
+      const isSwitched = shards.length <= 1 && homeLsn > (switchLsns[HOME_SHARD] ?? Infinity);
+      if (isSwitched || startUsOf(layout) <= timeUs) return { layout, endLsns, endUs };
+      for (const [name, lsn] of Object.entries(switchLsns)) endLsns[name] = Math.min(lsn, endLsns[name] ?? lsn);
+      endUs = Math.min(endUs, startUsOf(layout));
+    }
+    const { sourceTimelineId: sourceId, version } = layouts.at(-1)!;
+    if (sourceId === null && version === 1) return { layout: undefined, endLsns, endUs };
+    // The source's later layouts are not in the history of the copy.
+    layouts = sourceId === null ? [] : layoutsOf(metadata, sourceId).filter((each) => each.version <= version);
   }
   throw shardsGone(timeUs);
 }
@@ -103,6 +131,7 @@ export function insertLayout(metadata: Metadata, layout: Layout): void {
     version: layout.version,
     since_us: layout.sinceUs,
     commit_us: layout.commitUs ?? null,
+    switch_lsns: layout.switchLsns === undefined ? null : JSON.stringify(layout.switchLsns),
     source_timeline_id: layout.sourceTimelineId,
     db_name: layout.database.name,
     db_oid: layout.database.oid,
@@ -115,9 +144,9 @@ export function insertLayout(metadata: Metadata, layout: Layout): void {
  * Builds the next version of the shard layout. Its start time is later than the millisecond `nowMs`, so that commits in
  * that millisecond still belong to the previous layout.
  */
-export function nextLayout(layout: Layout, nowMs: number, change: Partial<Layout> = {}): Layout {
+export function nextLayout(layout: Layout, nowMs: number, change: Partial<Layout> & { switchLsns: ShardLsns }): Layout {
   const commitUs = change.commitUs === undefined ? undefined : Math.max(change.commitUs, startUsOf(layout));
-  const sinceUs = Math.max((nowMs + 1) * 1000, layout.sinceUs, commitUs ?? 0);
+  const sinceUs = Math.max((nowMs + 1) * 1000, layout.sinceUs, change.sinceUs ?? 0, commitUs ?? 0);
   return { ...layout, ...change, version: layout.version + 1, sinceUs, commitUs, sourceTimelineId: null };
 }
 
@@ -222,6 +251,7 @@ function toLayout(row: Row<'shard_layouts'>): Layout {
     version: row.version,
     sinceUs: row.since_us,
     commitUs: row.commit_us ?? undefined,
+    switchLsns: row.switch_lsns === null ? undefined : (JSON.parse(row.switch_lsns) as ShardLsns),
     sourceTimelineId: row.source_timeline_id,
     database: { name: row.db_name, oid: row.db_oid },
     shards: JSON.parse(row.shards) as Shard[],

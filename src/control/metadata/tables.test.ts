@@ -376,6 +376,7 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
     version: 'number',
     since_us: 'number',
     commit_us: 'number | null',
+    switch_lsns: 'string | null',
     source_timeline_id: 'string | null',
     db_name: 'string',
     db_oid: 'number',

@@ -787,6 +787,8 @@ interface ShardLayoutsTable {
   readonly version: number;
   readonly since_us: number;
   readonly commit_us: number | null;
+  /** `ShardLsns` as JSON. */
+  readonly switch_lsns: string | null;
   readonly source_timeline_id: string | null;
   readonly db_name: string;
   readonly db_oid: number;

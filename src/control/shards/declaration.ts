@@ -13,6 +13,7 @@ import {
   lastLayout,
   type Layout,
   nextLayout,
+  type ShardLsns,
 } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { rejectReplaced, type ShardParts } from './shard-parts.ts';
@@ -38,11 +39,13 @@ export async function initShards(
     throw new StrataError('conflict', message);
   });
   if (current !== undefined) return skipUsedNumbers(parts, home, database);
-  await storeStopped(parts, home, () => {
+  await storeStopped(parts, home, (switchLsns, lastCommitUs) => {
     rejectUnsupported(parts, home);
     const none = { timelineId: home.timeline_id, version: 0, sinceUs: 0, sourceTimelineId: null, nextNumber: 2 };
     const own = { database: { name: database, oid }, shards: [{ name: HOME_SHARD, branchId: null, ...ALL_BUCKETS }] };
-    return nextLayout(lastLayout(metadata, home.timeline_id) ?? { ...none, ...own }, now(), own);
+    // The layout must not begin before the installation, whose timestamp is on the compute's clock.
+    const change = { ...own, switchLsns, sinceUs: lastCommitUs };
+    return nextLayout(lastLayout(metadata, home.timeline_id) ?? { ...none, ...own }, now(), change);
   });
   // The computes have restarted as shards, so install the declaration of the sharded tables again. Clients may have
   // changed the schema after the first installation, before the computes stopped.
@@ -67,7 +70,9 @@ export async function removeShards(parts: ShardParts, home: BranchRow): Promise<
   const layout = lastLayout(metadata, home.timeline_id);
   if (layout === undefined) throw new StrataError('conflict', `branch ${home.name} is not sharded`);
   rejectSeveralShards(home, layout, 'remove the sharding of');
-  if (layout.shards.length > 0) await storeStopped(parts, home, () => nextLayout(layout, now(), { shards: [] }));
+  if (layout.shards.length > 0) {
+    await storeStopped(parts, home, (switchLsns) => nextLayout(layout, now(), { shards: [], switchLsns }));
+  }
   await parts.endpoints.lifecycle.withAwakeCompute(home, ({ id }) => computeShards.uninstall(id, layout.database.name));
 }
 
@@ -81,25 +86,32 @@ async function skipUsedNumbers(parts: ShardParts, home: BranchRow, database: str
     computeShards.firstFreeNumber(id, database),
   );
   const layout = currentLayout(metadata, home)!;
-  if (nextNumber > layout.nextNumber) await storeStopped(parts, home, () => nextLayout(layout, now(), { nextNumber }));
+  if (nextNumber <= layout.nextNumber) return;
+  await storeStopped(parts, home, (switchLsns) => nextLayout(layout, now(), { nextNumber, switchLsns }));
 }
 
 /**
  * Stops the branch's computes and stores the shard layout, because a compute learns whether it is a shard only when it
  * starts.
  */
-async function storeStopped(parts: ShardParts, home: BranchRow, layout: () => Layout): Promise<void> {
+async function storeStopped(
+  parts: ShardParts,
+  home: BranchRow,
+  layout: (switchLsns: ShardLsns, lastCommitUs: number) => Layout,
+): Promise<void> {
   const { metadata, storage } = parts.context;
+  let [lsn, lastCommitUs] = [0, 0];
+  const endWrites = async (): Promise<void> => {
+    await storage.endWrites(home.timeline_id);
+    lsn = await storage.headLsn(home.timeline_id);
+    lastCommitUs = (await storage.timestampOfLsn(home.timeline_id, lsn)) ?? 0;
+  };
   const store = (): void => {
     rejectReplaced(parts, home);
-    insertLayout(metadata, layout());
+    insertLayout(metadata, layout({ [HOME_SHARD]: lsn }, lastCommitUs));
   };
   await parts.context.operations.locks.hold('layout', { branchId: home.id }, () =>
-    parts.endpoints.lifecycle.changeStopped(
-      [home.id],
-      () => metadata.transaction(store),
-      () => storage.endWrites(home.timeline_id),
-    ),
+    parts.endpoints.lifecycle.changeStopped([home.id], () => metadata.transaction(store), endWrites),
   );
   await recordAhead(storage);
 }

@@ -5,9 +5,17 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../../base/errors.ts';
 import { recordAhead } from '../core/record-ahead.ts';
-import { servingShards } from '../metadata/shard-layouts.ts';
+import { branchOfShard, type Layout, servingShards, type ShardLsns } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { assign, type AwakeShard, runningEndpoints, type ShardJob, type ShardParts, tryAssign } from './shard-parts.ts';
+import {
+  assign,
+  type AwakeShard,
+  runningEndpoints,
+  type ShardedBranch,
+  type ShardJob,
+  type ShardParts,
+  tryAssign,
+} from './shard-parts.ts';
 
 /**
  * How long each attempt to switch the shard layout waits for open transactions to finish. Clients are blocked for this
@@ -54,6 +62,33 @@ export async function untilSwitched(
     }
     await sleep(Math.min(delayMs, leftMs));
   }
+}
+
+/** Returns the head of each shard of the layout, once the pageserver has it. */
+export async function headLsns({ context }: ShardParts, { home, layout }: ShardedBranch): Promise<ShardLsns> {
+  const heads = layout.shards.map(async (shard) => {
+    const lsn = await context.storage.headLsn(branchOfShard(context.metadata, home, shard).timeline_id);
+    return [shard.name, lsn] as const;
+  });
+  return Object.fromEntries(await Promise.all(heads));
+}
+
+/**
+ * Returns where the next layout begins, as a time and as an LSN of each shard in `sharded`. Call it after the last
+ * commit of the move, while the source's buckets are blocked. No two-phase commit can be decided meanwhile.
+ */
+export async function switchPoint(
+  parts: ShardParts,
+  sharded: ShardedBranch,
+  movers: readonly [source: AwakeShard, target: AwakeShard],
+): Promise<Pick<Layout, 'commitUs'> & { switchLsns: ShardLsns }> {
+  const { storage } = parts.context;
+  const lastCommitUs = async ({ branch: { timeline_id: id } }: AwakeShard) =>
+    storage.timestampOfLsn(id, await storage.headLsn(id));
+  const timesUs = (await Promise.all(movers.map(lastCommitUs))).filter((us) => us !== undefined);
+  // Read the LSNs after the time, so that the previous layout keeps every commit that was acknowledged by that time.
+  const switchLsns = await headLsns(parts, sharded);
+  return { commitUs: timesUs.length === 0 ? undefined : Math.max(...timesUs), switchLsns };
 }
 
 /**

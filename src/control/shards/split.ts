@@ -21,7 +21,15 @@ import {
   updateShardsOf,
 } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
-import { announce, type Blocked, DRAIN_TIMEOUT_MS, type Switched, untilSwitched } from './layout-switch.ts';
+import {
+  announce,
+  type Blocked,
+  DRAIN_TIMEOUT_MS,
+  headLsns,
+  type Switched,
+  switchPoint,
+  untilSwitched,
+} from './layout-switch.ts';
 import {
   assign,
   type AwakeShard,
@@ -62,6 +70,7 @@ export async function splitShard(parts: ShardParts, sharded: ShardJob): Promise<
     let added: BranchRow | undefined;
     const attempt = async (): Promise<Switched | Blocked> => {
       await sharded.job.step('drain');
+      await headLsns(parts, split); // Let the pageserver catch up before writes are paused.
       const row = (added ??= insertShard(parts, split));
       const result = await parts.context.operations.locks.hold('layout', { branchId: home.id }, () =>
         moveBuckets(parts, split, row),
@@ -133,8 +142,9 @@ async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): P
   metadata.update('branches', added.id, { state: 'ready', ancestor_lsn: ancestor.lsn, parent_lsn: ancestor.lsn });
   const switchTo = async (target: AwakeShard): Promise<Switched | Blocked> => {
     await computeShards.run(target.endpointId, layout.version + 1, 'adopt', layout.nextNumber);
-    // The layout begins with that commit. An earlier state would have two shards in one block of sequence values.
-    const commitUs = await storage.timestampOfLsn(added.timeline_id, await storage.headLsn(added.timeline_id));
+    // The layout begins after that commit. An earlier state would have two shards in one block of sequence values.
+    const shards = shardsAfter(split, added);
+    const start = await switchPoint(parts, { home, layout: { ...layout, shards } }, [source, target]);
     const readers = await drain(false);
     if (readers.length > 0) return { blockers: readers };
     await split.job.step('switch');
@@ -142,8 +152,7 @@ async function moveBuckets(parts: ShardParts, split: Split, added: BranchRow): P
       split.job.commit();
       rejectReplaced(parts, home);
       source.rejectRestarted();
-      const change = { shards: shardsAfter(split, added), nextNumber: layout.nextNumber + 1, commitUs };
-      insertLayout(metadata, nextLayout(layout, now(), change));
+      insertLayout(metadata, nextLayout(layout, now(), { ...start, shards, nextNumber: layout.nextNumber + 1 }));
       updateShardsOf(metadata, home.id);
     });
     return { pauseMs: (await announce(parts, home, target.endpointId)) - pausedAtMs };

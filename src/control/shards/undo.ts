@@ -9,7 +9,15 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { StrataError } from '../../base/errors.ts';
 import { branchOfShard, HOME_SHARD, insertLayout, nextLayout, servingShards } from '../metadata/shard-layouts.ts';
-import { announce, type Blocked, DRAIN_TIMEOUT_MS, type Switched, untilSwitched } from './layout-switch.ts';
+import {
+  announce,
+  type Blocked,
+  DRAIN_TIMEOUT_MS,
+  headLsns,
+  type Switched,
+  switchPoint,
+  untilSwitched,
+} from './layout-switch.ts';
 import {
   assignAll,
   type AwakeShard,
@@ -51,7 +59,7 @@ export async function undoShard(parts: ShardParts, sharded: ShardJob): Promise<S
 }
 
 async function moveRows(parts: ShardParts, move: Move): Promise<Switched> {
-  const { metadata, computeShards, storage } = parts.context;
+  const { metadata, computeShards } = parts.context;
   const { home, layout, source, target } = move;
   const { first, end } = layout.shards[move.index]!;
   await assignAll(parts, [home, ...servingShards(metadata, home)]);
@@ -67,7 +75,7 @@ async function moveRows(parts: ShardParts, move: Move): Promise<Switched> {
     await move.job.step('drain');
     // Let the pageserver ingest the rows copied to the target shard now, so that the later pause of writes does not
     // have to wait for that.
-    await storage.headLsn(target.branch.timeline_id);
+    await headLsns(parts, move);
     await catchUp(parts, move, token);
     return parts.context.operations.locks.hold('layout', { branchId: home.id }, () => moveBuckets(parts, move, token));
   });
@@ -112,7 +120,7 @@ async function catchUp(parts: ShardParts, move: Move, token: string): Promise<vo
  */
 async function moveBuckets(parts: ShardParts, move: Move, token: string): Promise<Switched | Blocked> {
   const { context, endpoints } = parts;
-  const { metadata, storage, computeShards, now } = context;
+  const { metadata, computeShards, now } = context;
   const { home, layout, index, source, target } = move;
   const { first, end } = layout.shards[index]!;
   const drain = (allowsReads: boolean) =>
@@ -124,9 +132,7 @@ async function moveBuckets(parts: ShardParts, move: Move, token: string): Promis
   const readers = await drain(false);
   if (readers.length > 0) return { blockers: readers };
   await catchUp(parts, move, token);
-  // The layout begins with the target shard's last commit, from which that shard has all moved rows.
-  const { timeline_id: timelineId } = target.branch;
-  const commitUs = await storage.timestampOfLsn(timelineId, await storage.headLsn(timelineId));
+  const start = await switchPoint(parts, move, [source, target]);
   // Suspend the target shard's read replicas. A running replica may not have replayed the moved rows yet, and must not
   // serve their buckets without them. When it starts again, it has those rows.
   const replicas = endpoints.records.allOfBranch(target.branch.id).filter(({ type }) => type === 'read_only');
@@ -136,7 +142,7 @@ async function moveBuckets(parts: ShardParts, move: Move, token: string): Promis
     move.job.commit();
     rejectInterrupted(parts, move);
     const shards = layout.shards.toSpliced(index - 1, 2, { ...layout.shards[index - 1]!, end });
-    insertLayout(metadata, nextLayout(layout, now(), { shards, commitUs }));
+    insertLayout(metadata, nextLayout(layout, now(), { ...start, shards }));
     metadata.update('branches', source.branch.id, { deleted_at: now() });
   });
   const pauseMs = (await announce(parts, home, target.endpointId)) - pausedAtMs;

@@ -145,6 +145,22 @@ test('an undo of a split is taken back if its moved rows may be lost', async () 
   assert.deepEqual(shop.ranges(), ranges);
 });
 
+test('an undo of a split is taken back if its moved rows are lost, although the recovered time is later', async () => {
+  await using world = new World();
+  const shop = await shardedShop(world, 's1');
+  const [ranges, { timeline_id: timelineId }] = [shop.ranges(), shop.row()];
+  const stored = world.storage.timelines.get(timelineId)!;
+  const { head } = stored;
+  world.shards.before = (name) => {
+    if (name === 'writeMoved') world.storage.commit(timelineId, world.nowMs * 1000);
+  };
+  await shop.undo('s2');
+  stored.head = head;
+  stored.commits.length = 0;
+  await recover(world, (world.nowMs += 450));
+  assert.deepEqual(shop.ranges(), ranges);
+});
+
 test('a branch that was restored to a lost point gets its previous data back', async () => {
   await using world = new World();
   const { project, main, branch } = await createProject(world);

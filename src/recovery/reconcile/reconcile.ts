@@ -1,6 +1,7 @@
 /** Matches the recovered metadata to the recovered timelines, which may end earlier or later. */
 import type { JobKind } from '../../api/jobs/job-kinds.ts';
 import type { RecoveredBranch } from '../../api/recovery/report.ts';
+import { CLOCK_DIFFERENCE_MAX_US } from '../../api/shards/layout.ts';
 import { type MergeRecord, startedMerges } from '../../control/branches/merge-records.ts';
 import {
   hasLayoutAfter,
@@ -10,7 +11,15 @@ import {
 import { IS_UNFINISHED, IS_VISIBLE } from '../../control/metadata/conditions.ts';
 import type { BranchRow } from '../../control/metadata/metadata.ts';
 import { db } from '../../control/metadata/query.ts';
-import { lastLayout, retainedShards, servingShards } from '../../control/metadata/shard-layouts.ts';
+import {
+  branchOfShard,
+  lastLayout,
+  type Layout,
+  layoutsOf,
+  retainedShards,
+  servingShards,
+  startUsOf,
+} from '../../control/metadata/shard-layouts.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { describe, disableEndpoints, type ReconcileContext } from './context.ts';
 import { undoLostSwitches } from './lost-switches.ts';
@@ -81,6 +90,7 @@ function closeShardedBranches(context: ReconcileContext, branches: readonly Bran
     if (isSwitching) timesMs.push(Math.max(metadataAtMs, Math.min(...timesMs) - LAYOUT_DELAY_MS));
     const beforeMergeMs = beforeUnfinishedMergeMs(context, home);
     timesMs.push(beforeMergeMs);
+    timesMs.push(beforeLostLayoutMs(context, home, Math.min(...timesMs)));
     const atMs = Math.max(Math.min(...timesMs), metadata.byId('projects', home.project_id)!.created_at);
     const isSingle = servingShards(metadata, home).length === 0 && !isSwitching;
     if (isSingle && !hasLayoutAfter(metadata, home, atMs * 1000)) continue;
@@ -89,6 +99,22 @@ function closeShardedBranches(context: ReconcileContext, branches: readonly Bran
   }
   setUnalignedBranches(metadata, [...pending.values()]);
   return new Map(Array.from(pending, ([id, each]) => [id, each.completeAtMs]));
+}
+
+/**
+ * A shard whose clock is ahead can put `atMs` after the start of a layout whose WAL another shard has lost. An older
+ * layout is ignored, because its LSNs may have been lost in an earlier recovery.
+ */
+function beforeLostLayoutMs({ metadata, timelines }: ReconcileContext, home: BranchRow, atMs: number): number {
+  const isLost = (layout: Layout): boolean =>
+    layout.sourceTimelineId === null &&
+    atMs * 1000 - startUsOf(layout) < CLOCK_DIFFERENCE_MAX_US &&
+    layout.shards.some((shard) => {
+      const timeline = timelines.get(branchOfShard(metadata, home, shard)?.timeline_id);
+      return timeline !== undefined && timeline.endLsn < (layout.switchLsns?.[shard.name] ?? 0);
+    });
+  const first = layoutsOf(metadata, home.timeline_id).findLast(isLost);
+  return first === undefined ? Infinity : Math.ceil(startUsOf(first) / 1000) - 1;
 }
 
 /** The restore of the shards must undo such a merge, because its outcome is looked up only on its own timeline. */

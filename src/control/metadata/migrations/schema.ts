@@ -838,7 +838,7 @@ export const MIGRATIONS: readonly string[] = [
   'ALTER TABLE invitations ADD COLUMN parent_key_id INTEGER;',
   // This migration adds the timeline of a removed backup. It is unknown for backups that were removed earlier.
   // It also adds what is known about a followed source's application, and the watch after a cutover.
-  // It adds the time of a layout on the clock of its shards, which is unknown for earlier layouts.
+  // It adds the commit time and the LSNs at which a shard layout began, which are unknown for earlier layouts.
   // It marks the next job as unknown for the endpoints that jobs did not wake, so that production's are read once.
   `
   ALTER TABLE restores ADD COLUMN removed_timeline_id TEXT;
@@ -846,6 +846,7 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE follows ADD COLUMN watch TEXT;
   ALTER TABLE follows ADD COLUMN sealed_late_writes BLOB;
   ALTER TABLE shard_layouts ADD COLUMN commit_us INTEGER;
+  ALTER TABLE shard_layouts ADD COLUMN switch_lsns TEXT;
   UPDATE endpoints SET next_job_at = 0
     WHERE settings LIKE '%"cron.database_name"%' AND settings NOT LIKE '%"strata.wake_for_jobs":"on"%';
   `,
