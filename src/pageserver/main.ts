@@ -18,7 +18,7 @@ import { runServiceProcess } from '../base/process/service-process.ts';
 import { enableBackgroundReads } from './disk/kernel-cache.ts';
 import { ThreadCompactor } from './upkeep/compactor.ts';
 import { ThreadFlusher } from './upkeep/flusher.ts';
-import { Indexed, lsnAtTime } from './timeline/indexed-timeline.ts';
+import { Indexed, retentionStartLsn } from './timeline/indexed-timeline.ts';
 import { slotLsnsAt } from './ingest/decoding-files.ts';
 import { pageserverMethods } from './serve/methods/methods.ts';
 import { PageService } from './serve/page-service.ts';
@@ -133,7 +133,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
       limits,
       compactor,
       flush: (layer, options) => flusher.flush(layer, options),
-      lsnAt: (timeline, timeMs) => lsnAtTime(new Indexed(timeline), timeMs),
+      lsnAt: (timeline, sinceMs, untilMs) => retentionStartLsn(new Indexed(timeline), sinceMs, untilMs),
       slotLsnsOf: (timeline) => slotLsnsAt(timeline, timeline.timelineId, timeline.lastRecordLsn),
       repair: (damage) => repairs.repair(damage),
     });

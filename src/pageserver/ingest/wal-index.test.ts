@@ -14,7 +14,14 @@ import {
   walIndexBucket,
 } from '../timeline/wal-index.ts';
 import { WalIndexWriter } from './wal-index-writer.ts';
-import { chunkAt, lsnForTimestamp, resolveLsn, stateOfTime, timestampOfLsn } from '../timeline/wal-search.ts';
+import {
+  chunkAt,
+  lsnForTimestamp,
+  oldestRetainedState,
+  resolveLsn,
+  stateOfTime,
+  timestampOfLsn,
+} from '../timeline/wal-search.ts';
 import type { IndexedTimeline } from '../timeline/wal-search.ts';
 
 interface TestRecord {
@@ -189,6 +196,17 @@ test('after the clock is set back, an ambiguous time resolves to its later occur
   assert.deepEqual(at(99), { kind: 'past', lsn: START + 112 });
   assert.equal(timestampOfLsn(timeline.indexed, ahead.endLsn), 3710 * second);
   assert.equal(timestampOfLsn(timeline.indexed, between.endLsn), 105 * second);
+});
+
+test('a commit on a clock that is far behind releases no history, and a clock that was ahead retains none', () => {
+  const day = 86_400_000_000;
+  const timeline = new TestTimeline(START + 112, START);
+  const [first, second] = [100, 104, 106].map((days) => timeline.add(64, days * day));
+  timeline.add(64, 50 * day);
+  const last = timeline.add(64, 10 * day);
+  const oldestAt = (days: number) => oldestRetainedState(timeline.indexed, (days - 7) * day, days * day).lsn;
+  assert.deepEqual([108, 112, 114].map(oldestAt), [first!.endLsn, second!.endLsn, last.endLsn]);
+  assert.equal(oldestAt(20), last.endLsn);
 });
 
 test('a time lookup includes all commits acknowledged by that time, and no later commit', async () => {

@@ -115,10 +115,10 @@ export interface TimelinesOptions {
   /** Writes a frozen in-memory layer to layer files. By default, this thread does. */
   readonly flush?: TimelineOptions['flush'];
   /**
-   * Returns a timeline's LSN at a time in milliseconds since 1970. If this option is omitted, garbage collection is
-   * disabled.
+   * Returns the LSN at which a retention period begins, for times in milliseconds since 1970. If this option is
+   * omitted, garbage collection is disabled.
    */
-  readonly lsnAt?: (timeline: Timeline, timeMs: number) => Lsn | undefined;
+  readonly lsnAt?: (timeline: Timeline, sinceMs: number, untilMs: number) => Lsn | undefined;
   /** The restart LSNs of a timeline's replication slots, for garbage collection. */
   readonly slotLsnsOf?: (timeline: Timeline) => readonly Lsn[];
   readonly now?: () => number;

@@ -6,7 +6,7 @@
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { TimelineReader } from './timeline-access.ts';
 import type { WalIndexChunk } from './wal-index.ts';
-import { type IndexedTimeline, stateOfTime } from './wal-search.ts';
+import { type IndexedTimeline, oldestRetainedState } from './wal-search.ts';
 
 /** The members of `Timeline` that are needed to find a WAL record by LSN or by time. */
 interface SearchableTimeline extends TimelineReader {
@@ -44,10 +44,11 @@ export class Indexed implements IndexedTimeline {
 }
 
 /**
- * Returns the LSN of a timeline's state at a time in milliseconds since 1970. Returns undefined if the time precedes
- * all known commits.
+ * Returns the LSN at which a retention period begins. Its times are in milliseconds since 1970. Returns undefined if
+ * the period begins before all known commits.
  */
-export function lsnAtTime(timeline: IndexedTimeline, timeMs: number): Lsn | undefined {
-  const { kind, lsn } = stateOfTime(timeline, (timeMs - UNIX_TO_POSTGRES_EPOCH_MS) * 1000);
+export function retentionStartLsn(timeline: IndexedTimeline, sinceMs: number, untilMs: number): Lsn | undefined {
+  const toPostgresUs = (ms: number): number => (ms - UNIX_TO_POSTGRES_EPOCH_MS) * 1000;
+  const { kind, lsn } = oldestRetainedState(timeline, toPostgresUs(sinceMs), toPostgresUs(untilMs));
   return kind === 'present' || kind === 'future' ? lsn : undefined;
 }

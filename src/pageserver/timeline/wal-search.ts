@@ -66,8 +66,11 @@ export interface TimestampPosition {
 }
 
 /** Returns the LSN of the state at a time in microseconds since 2000-01-01, as defined in wal-index.ts. */
-export function lsnForTimestamp(timeline: IndexedTimeline, timeUs: number): TimestampPosition {
-  const headLsn = timeline.reader.lastRecordLsn;
+export function lsnForTimestamp(
+  timeline: IndexedTimeline,
+  timeUs: number,
+  headLsn = timeline.reader.lastRecordLsn,
+): TimestampPosition {
   let endLsn = headLsn;
   for (;;) {
     const { latestUs, setBackLsn } = clockAt(timeline, endLsn);
@@ -92,11 +95,27 @@ export function lsnForTimestamp(timeline: IndexedTimeline, timeUs: number): Time
  * The WAL after that commit must be excluded because even uncommitted work can destroy data. For example, DROP DATABASE
  * removes its files before it commits.
  */
-export function stateOfTime(timeline: IndexedTimeline, timeUs: number): TimestampPosition {
-  const { kind, lsn } = lsnForTimestamp(timeline, timeUs);
+export function stateOfTime(timeline: IndexedTimeline, timeUs: number, headLsn?: Lsn): TimestampPosition {
+  const { kind, lsn } = lsnForTimestamp(timeline, timeUs, headLsn);
   if (kind !== 'present') return { kind, lsn };
   const { startLsn, horizonLsn = 0 } = ownerOf(timeline, lsn);
   return { kind, lsn: Math.max(lastCommitEnd(timeline, lsn), startLsn, horizonLsn) };
+}
+
+/**
+ * Returns the oldest state of a retention period from `sinceUs` to `untilUs`. It is like `stateOfTime`, but keeps the
+ * commits of that period from before the clock was set back. Otherwise, one commit on a host whose clock is far behind
+ * would release all history. A clock that was ahead of `untilUs` retains nothing.
+ */
+export function oldestRetainedState(timeline: IndexedTimeline, sinceUs: number, untilUs: number): TimestampPosition {
+  const oldestLsn = Math.max(timeline.startLsn, timeline.horizonLsn ?? 0);
+  let headLsn = timeline.reader.lastRecordLsn;
+  for (let clock = clockAt(timeline, headLsn); clock.setBackLsn > oldestLsn;) {
+    const { endLsn } = resolveLsn(timeline, clock.setBackLsn);
+    clock = clockAt(timeline, endLsn);
+    if (clock.latestUs > sinceUs && clock.latestUs <= untilUs) headLsn = endLsn;
+  }
+  return stateOfTime(timeline, sinceUs, headLsn);
 }
 
 const CHUNKS_SEARCHED = 1000;

@@ -38,8 +38,8 @@ export interface GarbageCollectionOptions {
   readonly steadyNow: () => number;
   readonly leaseMs: number;
   readonly retentionMsOf: (timeline: Timeline) => number;
-  /** Returns the LSN of a timeline's state at a time, or undefined if it is unknown or precedes the timeline. */
-  readonly lsnAt: (timeline: Timeline, timeMs: number) => Lsn | undefined;
+  /** Returns the LSN at which a retention period begins, or undefined if it is unknown or precedes the timeline. */
+  readonly lsnAt: (timeline: Timeline, sinceMs: number, untilMs: number) => Lsn | undefined;
   /** The restart LSNs of a timeline's replication slots. */
   readonly slotLsnsOf: (timeline: Timeline) => readonly Lsn[];
   readonly repair: Repair;
@@ -142,7 +142,7 @@ export class GarbageCollection {
     // history. Cap the current time at the startup time plus the time that has really elapsed, plus a small tolerance.
     const nowMs = Math.min(now(), this.#startedAtMs + this.#elapsedMs + CLOCK_AHEAD_MAX_MS);
     const timeMs = nowMs - retentionMsOf(timeline);
-    const found = await readWithRepair(() => lsnAt(timeline, timeMs), repair);
+    const found = await readWithRepair(() => lsnAt(timeline, timeMs, nowMs + CLOCK_AHEAD_MAX_MS), repair);
     const lsn = Math.min(found ?? 0, timeline.diskConsistentLsn);
     await this.#moveHorizon(timeline, { lsn, timeMs });
     const { horizon } = timeline.index;
