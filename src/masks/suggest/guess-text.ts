@@ -8,9 +8,19 @@ import { guessCode, guessStandard, settingRules } from './guess-codes.ts';
 import { formatOf, guessDocument } from './guess-documents.ts';
 import { defaultOf } from './replacements.ts';
 import { hasSensitiveValue, kindOfValues, shareOf } from './sampled-values.ts';
-import { constant, type Guess, HASH, KEEP, NULL, SCRAMBLE, seedRisk, type Subject, TEXT } from './subject.ts';
+import {
+  constant,
+  type Guess,
+  HASH,
+  KEEP,
+  LOOKUP_ROWS_MAX,
+  NULL,
+  SCRAMBLE,
+  seedRisk,
+  type Subject,
+  TEXT,
+} from './subject.ts';
 
-const LOOKUP_ROWS_MAX = 300;
 const PHP_ARRAY = /^a:\d+:\{/;
 const DEVELOPMENT_PASSWORD = { kind: 'password', value: 'development' } as const;
 

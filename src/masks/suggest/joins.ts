@@ -31,6 +31,7 @@ export interface Drafted {
   readonly addressShare: number;
   /** The results of the functions with these names. */
   readonly selectsBehaviour: boolean;
+  readonly isLookedUp: boolean;
   readonly counterDigits: number | undefined;
   /** The length of the longest sampled value. */
   readonly length: number;

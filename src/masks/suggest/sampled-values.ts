@@ -11,7 +11,8 @@ const PERSONAL_PART = /[\w.+-]@[\w-]{1,63}\.[a-z]{2}|\+\d[\d ()-]{7,18}\d|\b\d{3
 const RECENT_YEAR = 2005;
 
 const FORMATS: readonly (readonly [PlausibleKind, (value: string) => boolean])[] = [
-  ['email', (value) => /^[^\s@{["]{1,64}@[^\s@]{1,255}$/.test(value) || isAddressList(value)],
+  // `git@host:path` is a location.
+  ['email', (value) => /^[^\s@{["]{1,64}@(?![\w.-]+:\D)[^\s@]{1,255}$/.test(value) || isAddressList(value)],
   ['ip', (value) => isIP(value) !== 0],
   ['url', (value) => /^https?:\/\/\S+$/.test(value)],
   ['phone', (value) => /^\+\d[\d ().-]{6,20}$/.test(value)],

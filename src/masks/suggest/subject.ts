@@ -46,6 +46,8 @@ export const SCRAMBLE = { kind: 'scramble' } as const;
 export const SHIFT = { kind: 'shift', days: 180 } as const;
 export const KEPT: Guess = { rules: [KEEP] };
 
+export const LOOKUP_ROWS_MAX = 300;
+
 export const TEXT_TYPE = new RegExp(`^(${TEXT_TYPES.join('|')})$`);
 export const NUMBER_TYPE = new RegExp(`^(${NUMBER_TYPES.join('|')}|money)$`);
 export const TIME_TYPE = /^(date|timestamp|timestamptz)$/;

@@ -399,6 +399,30 @@ test('a text that selects behaviour is kept or marked for review', async () => {
   ]);
 });
 
+test('the draft marks the names by which an application finds rows, but no copy of a personal value', async () => {
+  const { fill, unchanged, decisions } = await drafted(`
+    CREATE TABLE users (id int PRIMARY KEY, login text UNIQUE, name text);
+    INSERT INTO users SELECT n, 'zqxj' || n, 'Jo Zqxj' FROM generate_series(1, 4) AS n;
+    CREATE TABLE pumps (id int PRIMARY KEY, name text, name_hash text, description text);
+    INSERT INTO pumps SELECT n, 'Pumpe ' || n, md5(n::text), 'Ask Zqxj' FROM generate_series(1, 3) AS n;
+    CREATE TABLE silos (id int, name text UNIQUE, pump_id int); INSERT INTO silos VALUES (1, 'nord'), (2, 'ost');
+    CREATE TABLE alarms (id int, place text); INSERT INTO alarms VALUES (1, 'nord'), (2, 'ost');
+    CREATE TABLE runs (id int, pump_id int REFERENCES pumps, name text, lane text, plant text, remote text, who text,
+      run_hash text UNIQUE, token_hash text UNIQUE, revision text, file text);
+    INSERT INTO runs SELECT n, 1, 'Stufe ' || n % 2, CASE WHEN n > 5 THEN 'main' ELSE 'zqxj/' || n END, 'werk' || n % 4,
+      'git@shop.test:werk.git', 'zqxj' || n % 4 + 1, md5('r' || n), md5('t' || n), md5('v' || n % 3), 'akte' || n
+      FROM generate_series(1, 12) AS n;
+    CREATE TABLE run_options (run_id int, name text, value text); INSERT INTO run_options VALUES (1, 'mode', 'eilig')`);
+  await fill();
+  const marked = `alarms.place pumps.name pumps.name_hash run_options.value runs.lane runs.name runs.plant runs.remote
+    runs.run_hash silos.name`;
+  assert.deepEqual(
+    decisions.toSorted(),
+    marked.split(/\s+/).map((name) => `${name} application`),
+  );
+  assert.deepEqual(await unchanged('runs'), ['id', 'pump_id']);
+});
+
 test('the draft keeps domains and the names of properties apart, and marks the digest of a column', async () => {
   const { copy, fill, decisions } = await drafted(`${USERS};
     CREATE TABLE domains (domain text PRIMARY KEY, domain_hash text, transport text);

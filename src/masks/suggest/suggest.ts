@@ -15,7 +15,7 @@ import { rulesFor } from '../plan/check-rules.ts';
 import { wordsOf } from '../core/column-names.ts';
 import { digestWith } from '../core/seed-digests.ts';
 import { valuesOf } from '../plan/seed-plan.ts';
-import { markDigests, selectsBehaviour } from './behaviour.ts';
+import { isLookedUp, markDigests, selectsBehaviour } from './behaviour.ts';
 import { avoidCounter, counterDigits } from './counters.ts';
 import { type ColumnEvidence, readEvidence, readFacts, type TableEvidence } from './evidence.ts';
 import { firstFitting, makesCallableNumbers } from './fit-rules.ts';
@@ -118,7 +118,12 @@ async function suggestDatabase(source: Client, database: string, seeds: Seeds | 
   const drafts = variants.map(({ ifLinked, otherwise }, at) => (linked.has(tables[at]!.oid) ? ifLinked : otherwise));
   const all = drafts.flat();
   keepFittingKeys(all, vocabulary, people);
-  for (const group of alignJoined(all)) avoidCounter(group, all);
+  const groups = alignJoined(all);
+  for (const group of groups) avoidCounter(group, all);
+  // Joined columns can only be kept together. A copy of a person's login name repeats like a configured name.
+  const isConfigured = (group: readonly Drafted[]): boolean =>
+    group.some((each) => each.isLookedUp) && !group.some(({ table }) => people.has(table.oid));
+  const configured = new Set(groups.filter(isConfigured).flat());
   followForeignKeys(all);
   for (const drafted of all) fitPartitions(drafted, facts.get(drafted.table.oid) ?? []);
   // A join can have replaced the rule `phone`. A foreign key follows the decision about its target.
@@ -132,7 +137,7 @@ async function suggestDatabase(source: Client, database: string, seeds: Seeds | 
   for (const each of all.filter(({ column }) => column.references.length === 0)) {
     const seed = seedTables.get(keyOf(each.table));
     if (seed !== undefined && valuesOf(seed, each).digests.size > 0) each.rule = unlessSeed(each.rule);
-    if (!each.selectsBehaviour || each.risk !== undefined || hasKeep(each.rule)) continue;
+    if (!(each.selectsBehaviour || configured.has(each)) || each.risk !== undefined || hasKeep(each.rule)) continue;
     each.reason = 'masked, but the application may select its behaviour by it; keep it if it says nothing personal';
     each.risk = 'application';
   }
@@ -175,6 +180,7 @@ async function draftColumn(source: Client, { table, isComplete }: TableEvidence,
     isPhone: guessed.isPhone === true,
     addressShare: shareOf(values, (value) => value.includes('@')),
     selectsBehaviour: selectsBehaviour(subject),
+    isLookedUp: isLookedUp(subject),
     counterDigits: counterDigits(subject),
     length: values.reduce((longest, { length }) => Math.max(longest, length), 0),
     isChecked: checks.length > 0,
