@@ -8,7 +8,7 @@ import type {
   ReviewedTable,
 } from '../api/masker/masker.ts';
 import { NO_SUCH_OBJECT } from '../api/v2/masks/problems.ts';
-import { type MaskRule, NEWEST_MASK_VERSION, PLAUSIBLE_KINDS } from '../api/masks/rules.ts';
+import { type MaskRule, PLAUSIBLE_KINDS } from '../api/masks/rules.ts';
 import type { MaskProblem } from '../api/v2/masks/masks.ts';
 import { startOf } from '../api/merge/long-values.ts';
 import type { Cells } from '../api/row-comparison.ts';
@@ -43,7 +43,7 @@ const EXAMPLES: readonly MaskRule[] = [
 export async function inspectSource(
   { open, oids }: Cluster,
   rights: UserPrivileges,
-  { rules, secret, sampleRowCount, withOriginals = false, maskVersion = NEWEST_MASK_VERSION, atMs }: MaskInspection,
+  { rules, secret, sampleRowCount, withOriginals = false, atMs }: MaskInspection,
 ): Promise<InspectedSource & { readonly plans: readonly DatabasePlan[] }> {
   await using sessions = new Sessions(rights);
   const problems: MaskProblem[] = rules.databases
@@ -58,7 +58,7 @@ export async function inspectSource(
   const reviewed: ReviewedTable[][] = [];
   for (const [database, databaseOid] of oids) {
     let source = await sessions.source(open, database);
-    const plan = await readPlan(source, rulesFor(rules, database), maskVersion, atMs);
+    const plan = await readPlan(source, rulesFor(rules, database), atMs);
     plans.push(plan);
     problems.push(...plan.problems);
     reviewed.push(reviewedTables(plan, databaseOid));

@@ -11,6 +11,7 @@ import {
   type MaskRefresh,
   type MaskWatcher,
 } from '../api/masker/masker.ts';
+import { MASK_VERSION } from '../api/masks/rules.ts';
 import { rejectProblems } from '../api/v2/masks/problems.ts';
 import { StrataError } from '../base/errors.ts';
 import type { UserPrivileges } from '../merge/core/user-privileges.ts';
@@ -50,6 +51,7 @@ export type RefreshJob = Omit<MaskRefresh, 'baseEndpointId' | 'theirEndpointId'>
 const OUT_OF_LOCKS = '53200';
 
 export async function fillCluster(parts: FillParts, job: MaskJob, watcher: MaskWatcher): Promise<MaskResult> {
+  requireOwnMasks(job);
   const { source, target, rights } = parts;
   await using sessions = new Sessions(rights, watcher.signal);
   const [journal, tally] = [new CopyJournal(job), new Tally(watcher)];
@@ -81,6 +83,7 @@ export async function refreshCluster(
   job: RefreshJob,
   watcher: MaskWatcher,
 ): Promise<MaskResult | CopyNeeded> {
+  requireOwnMasks(job);
   const { source, target, rights } = parts;
   await using sessions = new Sessions(rights, watcher.signal);
   const run: MaskRun = { sessions, source: source.open, target, secret: job.secret, job, tally: new Tally(watcher) };
@@ -106,6 +109,12 @@ export async function refreshCluster(
   return { ...run.tally.result, reviewedTables: [...source.oids.values()].flatMap(tablesOf) };
 }
 
+function requireOwnMasks({ maskVersion }: MaskJob): void {
+  if (maskVersion === MASK_VERSION) return;
+  const problem = `the job needs mask version ${maskVersion}, but this host has version ${MASK_VERSION}`;
+  throw new StrataError('conflict', `${problem}: finish the upgrade of the cluster`);
+}
+
 /**
  * Plans the refresh of the databases whose pages or rules have changed. If the rules have a problem, that is reported
  * even if a full copy is needed too.
@@ -125,9 +134,9 @@ async function changedDatabases(
     const isMoving = hasMovingFilter(job.reviewedTables.filter((each) => each.databaseOid === databaseOid));
     if (isKnown && hasSameRules && !isMoving && writtenOids?.has(databaseOid) === false) continue;
     const oldPlan = async () => {
-      if (!isKnown) return planDatabase([], rules, job.maskVersion ?? 1);
+      if (!isKnown) return planDatabase([], rules);
       const client = await run.sessions.source(base.open, database);
-      return readUncheckedPlan(client, rules, job.maskVersion ?? 1).finally(() => run.sessions.close(client));
+      return readUncheckedPlan(client, rules).finally(() => run.sessions.close(client));
     };
     const [old, after] = await Promise.all([oldPlan(), planOf(run, job, database)]);
     const before = withStoredFilters(old, job.reviewedTables, databaseOid);
@@ -150,9 +159,7 @@ async function changedDatabases(
 
 async function planOf({ sessions, source }: MaskRun, job: MaskJob, database: string): Promise<DatabasePlan> {
   const client = await sessions.source(source, database);
-  return readPlan(client, rulesFor(job.rules, database), job.maskVersion ?? 1, job.atMs).finally(() =>
-    sessions.close(client),
-  );
+  return readPlan(client, rulesFor(job.rules, database), job.atMs).finally(() => sessions.close(client));
 }
 
 /**

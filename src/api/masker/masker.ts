@@ -5,7 +5,7 @@
 import type { Range } from '../../base/ranges.ts';
 import type { ClusterCatalog, ComputeSpec } from '../control.ts';
 import type { RowComparison } from '../row-comparison.ts';
-import type { MaskRule, MaskRules, MaskVersion } from '../masks/rules.ts';
+import type { MaskRule, MaskRules } from '../masks/rules.ts';
 import type { SeedRequest, SeedsByDatabase } from '../masks/seeds.ts';
 import type { MaskProblem, MaskWarning, RulesPreview, SuggestedTable } from '../v2/masks/masks.ts';
 
@@ -31,8 +31,8 @@ export interface MaskJob {
   readonly rules: MaskRules;
   /** The key from which all masks are derived: at least 32 random characters. It is never sent to Postgres. */
   readonly secret: string;
-  /** A refresh must have the version of the last fill. The default is 1. */
-  readonly maskVersion?: MaskVersion | undefined;
+  /** The `MASK_VERSION` that the control plane will store for the rows. A worker with other masks rejects the job. */
+  readonly maskVersion: number;
   /** The rules of the last fill or refresh, and the tables to which they applied. */
   readonly previousRules: MaskRules;
   readonly reviewedTables: readonly ReviewedTable[];
@@ -46,7 +46,7 @@ export interface MaskJob {
   readonly atMs?: number;
   /**
    * True to continue an interrupted fill, from the same state of the source. If that is impossible, the fill fails with
-   * the code `conflict`. Needs cluster version 15.
+   * the code `conflict`.
    */
   readonly isResumed?: boolean;
   readonly acceptedTexts?: AcceptedTexts | undefined;
@@ -148,8 +148,6 @@ export interface MaskOutcome {
 }
 
 export interface MaskInspection extends Pick<MaskJob, 'rules' | 'secret' | 'atMs'> {
-  /** For `trial`. The default is the newest. */
-  readonly maskVersion?: MaskVersion;
   /** The number of rows to sample from each table. Zero reads no rows. */
   readonly sampleRowCount: number;
   /** If true, the samples are the source's own values. Otherwise they are masked. */
@@ -168,7 +166,7 @@ export interface MaskInspection extends Pick<MaskJob, 'rules' | 'secret' | 'atMs
   readonly earlier?: Pick<MaskJob, 'previousRules' | 'reviewedTables'> | undefined;
   /** Asks for a preview, instead of the description of the tables. */
   readonly preview?: PreviewRequest;
-  /** Asks for only `suggestions`, given the seeds of `rules`. An agent of an earlier release ignores this field. */
+  /** Asks for only `suggestions`, given the seeds of `rules`. */
   readonly isDraft?: boolean;
 }
 
@@ -182,7 +180,7 @@ export interface PreviewRequest {
 }
 
 export interface InspectedSource {
-  /** The results of `trial` and `preview`. An agent of an earlier release ignores both requests. */
+  /** The results of `trial` or `searchMs`, of `preview` and of `isDraft`. */
   readonly warnings?: readonly MaskWarning[];
   readonly preview?: RulesPreview;
   readonly suggestions?: readonly SuggestedTable[];

@@ -26,17 +26,10 @@ export type PlausibleKind = (typeof PLAUSIBLE_KINDS)[number];
 export const DEFAULT_SHIFT_DAYS = 180;
 
 /**
- * Selects the results of the masks. A refresh finds a row by masking its old key again, so a branch keeps its version
- * until its next full copy. Version 2 ignores letter case, and keeps dates and documents inside JSON strings valid.
- * Version 3 reads every notation of YAML's integers. Version 4 gives telephone numbers an unassigned country code, and
- * masks each e-mail address of a list.
+ * Identifies the results of the masks. A refresh finds a row by masking its old key again, so any change of a result
+ * must raise this number. A masked branch that has another version gets a full copy at its next refresh.
  */
-export type MaskVersion = 1 | 2 | 3 | 4;
-export const NEWEST_MASK_VERSION: MaskVersion = 4;
-/** The first version whose rule `phone` cannot produce a stranger's number. */
-export const UNASSIGNED_PHONES: MaskVersion = 4;
-/** The first version whose rule `email` keeps a list of addresses a list. */
-export const ADDRESS_LISTS: MaskVersion = 4;
+export const MASK_VERSION = 4;
 
 /** A rule that states its result also applies to the values of the reference, unless it has `keepsSeeds`. */
 interface SeedChoice {
@@ -183,16 +176,6 @@ export function hasSeedChoice(rule: MaskRule): boolean {
 /** Returns true if the rule can let original values through. */
 export function canReveal(rule: MaskRule): boolean {
   return alternativesOf(rule).some((each) => each.kind === 'keep' || each.kind === 'sql' || 'paths' in each);
-}
-
-/** Returns true if a column, or a path of a document, has the rule `phone`. */
-export function masksPhones({ databases }: MaskRules): boolean {
-  const columns = databases.flatMap(({ tables }) => tables.flatMap((table) => table.columns));
-  return columns
-    .flatMap(({ rule }) => finalRulesOf(rule))
-    .some((rule) =>
-      (isDocumentRule(rule) ? rule.paths.map((each) => each.rule) : [rule]).some((r) => r.kind === 'phone'),
-    );
 }
 
 export interface MaskRules {

@@ -10,7 +10,6 @@ import { byImportance } from '../../api/masks/suggestions.ts';
 import type {
   MaskedTable,
   MaskProblem,
-  MaskWarning,
   PreviewOptions,
   RulesPreview,
   SuggestedColumn,
@@ -19,6 +18,7 @@ import type {
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import { writtenBlocks } from '../diff/changed-pages.ts';
+import { requireClusterVersion } from '../metadata/settings.ts';
 import {
   headOfSource,
   type Masked,
@@ -81,16 +81,7 @@ export async function tryRules(parts: MaskParts, state: SourceState, rules: Mask
   );
   const trial = { withSearches: true, stepMs: CHECK_STEP_MS, isMasked };
   const found = await inspect(parts, state, { rules, secret: CHECK_SECRET, trial });
-  const warnings = found.warnings ?? unsampled(rules);
-  return { problems: [...found.problems, ...keptKeys(rules, found.tables)], warnings };
-}
-
-/** Stands for the warnings of an agent of an earlier release, which has ignored the request. */
-function unsampled({ databases }: MaskRules): MaskWarning[] {
-  return databases.map(({ name: database }) => {
-    const message = `database ${database} was not checked on a sample: finish the upgrade of the cluster`;
-    return { kind: 'incomplete', database, message };
-  });
+  return { problems: [...found.problems, ...keptKeys(rules, found.tables)], warnings: found.warnings! };
 }
 
 /** Describes the source, and searches its kept columns as a check does, or only what was written after `sinceLsn`. */
@@ -101,12 +92,13 @@ export async function searchExposed(
   earlier?: MaskInspection['earlier'],
   sinceLsn?: Lsn,
 ) {
-  const { storage } = parts.context;
+  const { metadata, storage } = parts.context;
+  requireClusterVersion(metadata, 'apply masking rules');
   const changedBlocks =
     sinceLsn === undefined ? undefined : await writtenBlocks(storage, state, sinceLsn, CHANGED_RANGES_MAX);
   const request = { rules, secret: CHECK_SECRET, atMs: state.atMs, searchMs: SEARCH_MS, earlier, changedBlocks };
   const found = await inspect(parts, state, request);
-  return { ...found, warnings: found.warnings ?? unsampled(rules) };
+  return { ...found, warnings: found.warnings! };
 }
 
 export async function previewOf(
@@ -123,21 +115,14 @@ export async function previewOf(
   }
   const rule = options.rule === undefined ? undefined : parseRule(options.rule, ['rule']);
   const asked = { database, name, rule, rowCount };
-  const { preview } = await inspect(parts, state, { rules, withOriginals, preview: asked });
-  if (preview !== undefined) return preview;
-  throw new StrataError('conflict', 'cannot preview rules yet: finish the upgrade of the cluster');
+  return (await inspect(parts, state, { rules, withOriginals, preview: asked })).preview!;
 }
 
 export type DraftedTables = readonly SuggestedTable[];
 
 /** `rules` has only the seeds of a reference, if there is one. */
 export async function draftTables(parts: MaskParts, state: SourceState, rules: MaskRules): Promise<DraftedTables> {
-  const { suggestions: tables } = await inspect(parts, state, { rules, isDraft: true });
-  if (tables === undefined) {
-    const problem = `cannot draft rules for branch ${state.source.name}, because its host runs an earlier release`;
-    throw new StrataError('conflict', `${problem}: finish the upgrade of the cluster, and try again`);
-  }
-  return tables;
+  return (await inspect(parts, state, { rules, isDraft: true })).suggestions!;
 }
 
 /** Marks the drafted rules that need acceptance, and lists the decisions that remain. */
@@ -159,11 +144,10 @@ export function withDecisions(tables: DraftedTables) {
 export async function tryCopy(
   parts: MaskParts,
   state: SourceState,
-  job: Pick<MaskJob, 'rules' | 'secret' | 'maskVersion' | 'atMs'>,
+  { rules, secret, atMs }: Pick<MaskJob, 'rules' | 'secret' | 'atMs'>,
 ): Promise<void> {
-  const { rules, secret, maskVersion = 1, atMs } = job;
   const trial = { withSearches: false, stepMs: TRIAL_MS };
-  const { problems } = await inspect(parts, state, { rules, secret, maskVersion, atMs, trial });
+  const { problems } = await inspect(parts, state, { rules, secret, atMs, trial });
   rejectProblems(problems);
 }
 

@@ -17,7 +17,7 @@ import { flatRules } from '../merge/request-records.ts';
 
 const OPTIONS = { largeObjects: 'large_objects', comments: 'comments', defaults: 'defaults' } as const;
 
-/** Matches the patterns for codes, lists of codes and languages that the drafts of releases before 0.20.0 had. */
+/** Matches the patterns for codes, lists of codes and languages that accept any word. */
 const ANY_WORD = /~ '\^[^']*(\[(a-z|A-Z|A-Za-z)\]\[[^\]]+\](\*|\{0,30\})|- :\[a-z_\.\]\+|\[_-\]\[A-Za-z0-9\]\{2,4\})/;
 /** Matches the conditions with which a draft lists its codes, or their digests. */
 const LISTED_CODES = /^(\S+ ~\* '[^']*' AND )?\S+ IN \('[^']*'(, '[^']*')*\)$/;

@@ -1,7 +1,7 @@
 /** Reads and writes the metadata rows of masked branches. */
 import type { BranchPoint } from '../../api/control.ts';
 import type { AcceptedTexts, ReviewedTable } from '../../api/masker/masker.ts';
-import type { MaskRule, MaskRules, MaskVersion } from '../../api/masks/rules.ts';
+import type { MaskRule, MaskRules } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import { requireAllowed } from '../core/branch-traits.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
@@ -50,15 +50,15 @@ export function storedRules(metadata: Metadata, id: string): MaskRules | undefin
 export interface Review {
   readonly lineage: string;
   readonly tables: readonly ReviewedTable[];
-  /** The version of the masks in the branch's rows. The default is 1. */
-  readonly maskVersion?: MaskVersion | undefined;
+  /** The `MASK_VERSION` of the branch's rows. */
+  readonly maskVersion?: number | undefined;
   /** The temporary branches of an unfinished first copy (interrupted-copy.ts). */
   readonly copy?: { readonly originalId: string; readonly stagedId: string; readonly atMs: number } | undefined;
   readonly acceptedTexts?: AcceptedTexts | undefined;
   readonly acceptedExposures?: AcceptedExposures | undefined;
   /** The accepted subjects of `accept_mixed_moments`. */
   readonly acceptedMoments?: readonly string[] | undefined;
-  /** True once a refresh has searched for exposures. Releases before 0.20.0 have published them. */
+  /** True once a refresh has searched for exposures. */
   readonly isSearched?: boolean | undefined;
   /** The rule version of a refresh that may have written, and has not finished (attempted-rules.ts). */
   readonly attemptedRules?: string | undefined;

@@ -10,15 +10,7 @@ import { randomBytes } from 'node:crypto';
 import { describeRisks, isAccepted, RiskError } from '../../api/access/risks.ts';
 import { type Job, JobCancelled } from '../../api/jobs/job.ts';
 import { hasMovingFilter, type MaskOutcome, type MaskProgress } from '../../api/masker/masker.ts';
-import {
-  finalRulesOf,
-  hasSeedChoice,
-  isDocumentRule,
-  type MaskRules,
-  masksPhones,
-  type MaskVersion,
-  UNASSIGNED_PHONES,
-} from '../../api/masks/rules.ts';
+import { MASK_VERSION, type MaskRules } from '../../api/masks/rules.ts';
 import type { MaskRun } from '../../api/v2/masks/masks.ts';
 import type { EndpointOptions } from '../../api/v2/endpoints.ts';
 import { StrataError, toStrataError } from '../../base/errors.ts';
@@ -30,12 +22,12 @@ import { type BranchCreateOptions, refuseUnsupported } from '../branches/branche
 import { requireAllowed } from '../core/branch-traits.ts';
 import { type Consent, requireAccepted } from '../core/consent.ts';
 import { newBranchId } from '../core/ids.ts';
-import { clusterVersionObstacle, requireClusterVersion } from '../metadata/settings.ts';
+import { requireClusterVersion } from '../metadata/settings.ts';
 import { hasTransactionEnded } from '../diff/changed-pages.ts';
 import { lastRetained } from '../diff/merge-base.ts';
 import { postgresOf } from '../metadata/branch-versions.ts';
 import { hasMaskedTimeline, isUnsettled } from '../metadata/managed-branches.ts';
-import type { BranchRow, Metadata, OperationRow, ProjectRow } from '../metadata/metadata.ts';
+import type { BranchRow, OperationRow, ProjectRow } from '../metadata/metadata.ts';
 import { applyNewRules, correctsAttempt } from './attempted-rules.ts';
 import { momentRisks, type Publication, REPLACED, requireSafe, withAcceptances } from './exposures.ts';
 import { copyInFull } from './full-copy.ts';
@@ -91,9 +83,8 @@ export class MaskedBranches {
 
   /** Throws if the first copy of a new branch would fail on a sample. Returns the secret that the branch must get. */
   async tryNew(state: SourceState, rules: MaskRules): Promise<string> {
-    requireKnownRules(this.#parts.context.metadata, rules);
-    const [secret, maskVersion] = [newSecret(), usableMaskVersion(this.#parts.context.metadata)];
-    await tryCopy(this.#parts, state, { rules, secret, maskVersion, atMs: state.atMs });
+    const secret = newSecret();
+    await tryCopy(this.#parts, state, { rules, secret, atMs: state.atMs });
     return secret;
   }
 
@@ -290,6 +281,8 @@ export class MaskedBranches {
     const { context, endpoints } = parts;
     const { metadata } = context;
     const { branch, mask } = masked;
+    // During a cluster's upgrade, a worker can have other masks.
+    requireClusterVersion(metadata, 'apply masking rules');
     const head = await headOfSource(parts, sourceOf(metadata, masked));
     const interrupted = options.rules === undefined ? interruptedCopy(metadata, branch, head) : undefined;
     const state = interrupted?.state ?? head;
@@ -299,7 +292,6 @@ export class MaskedBranches {
       throw new StrataError('conflict', `branch ${branch.name} has no rules yet: refresh it with --rules`);
     }
     const { rules, dequeue } = await adoptProposedRules(parts, branch.id, state, given);
-    requireKnownRules(metadata, rules);
     const { consent = { acceptance: {}, taken: [] }, unreviewed } = options;
     const lineage = parts.branches.points.lineageOf(state.source);
     let review = storedReview(metadata, branch.id);
@@ -332,10 +324,9 @@ export class MaskedBranches {
       storeRules(metadata, branch.id, rules, { ...review, ...exposures(), copy: undefined });
     }
     const acceptsReplaced = isAccepted(consent.acceptance, REPLACED);
-    let maskVersion = review?.maskVersion;
     const secret = context.secrets.open(mask.sealed_secret, secretContext(mask.id));
     const job = {
-      ...{ rules, secret, acceptsReplaced, maskVersion, atMs: state.atMs },
+      ...{ rules, secret, acceptsReplaced, maskVersion: MASK_VERSION, atMs: state.atMs },
       ...{ previousRules: previousRules ?? rules, reviewedTables: review?.tables ?? [] },
       acceptedTexts: review?.acceptedTexts,
     };
@@ -343,7 +334,7 @@ export class MaskedBranches {
       const acceptedTexts = { ...job.acceptedTexts, ...outcome.acceptedTexts };
       const tables = outcome.reviewedTables;
       storeRules(metadata, branch.id, rules, {
-        ...{ lineage, tables, maskVersion, acceptedTexts, isSearched: true },
+        ...{ lineage, tables, maskVersion: MASK_VERSION, acceptedTexts, isSearched: true },
         ...exposures(),
       });
       dequeue();
@@ -362,10 +353,8 @@ export class MaskedBranches {
     };
     const refresh = { branch, state, job, running, watcher, onWritten };
     const copy = async () => {
-      maskVersion = usableMaskVersion(metadata);
-      if (branch.state === 'init' && !interrupted && !options.accepted)
-        await tryCopy(parts, state, { ...job, maskVersion });
-      return runOf('copy', await copyInFull(parts, { ...refresh, job: { ...job, maskVersion } }, interrupted));
+      if (branch.state === 'init' && !interrupted && !options.accepted) await tryCopy(parts, state, job);
+      return runOf('copy', await copyInFull(parts, refresh, interrupted));
     };
     if (branch.state === 'init') return copy();
     if (isCurrent) {
@@ -384,14 +373,13 @@ export class MaskedBranches {
   async #copyReason({ branch, mask }: Masked, options: RefreshOptions, state: SourceState, rules: MaskRules) {
     const { context } = this.#parts;
     const base = { timelineId: mask.source_timeline_id!, lsn: mask.source_lsn! };
-    const { tables = [], maskVersion = 1 } = storedReview(context.metadata, branch.id) ?? {};
+    const { tables = [], maskVersion } = storedReview(context.metadata, branch.id) ?? {};
     if (options.isFull === true) return 'it was requested';
     if (base.timelineId !== state.timelineId) return 'the source was restored, reset, upgraded or copied again';
     if (base.lsn > state.lsn || (await lastRetained(context, base))?.point.lsn !== base.lsn) {
       return 'the last copied state of the source is no longer kept';
     }
-    const isOutdated = maskVersion < UNASSIGNED_PHONES && usableMaskVersion(context.metadata) >= UNASSIGNED_PHONES;
-    if (isOutdated && masksPhones(rules)) return "the earlier rule phone could produce strangers' numbers";
+    if (maskVersion !== MASK_VERSION) return 'an upgrade of Strata has changed the masks';
     const isCorrection = correctsAttempt(context.metadata, branch.id, rules, tables);
     return isCorrection ? 'a failed refresh may have written values that these rules hide' : undefined;
   }
@@ -413,17 +401,4 @@ function runOf(method: MaskRun['method'], outcome?: MaskOutcome): MaskRun {
     schema_changed: outcome?.hasSchemaChanged ?? false,
     notes: outcome?.notes ?? [],
   };
-}
-
-/** A worker of the previous release would write other values, and a later refresh would not find its rows. */
-function requireKnownRules(metadata: Metadata, { databases }: MaskRules): void {
-  const all = databases.flatMap(({ tables }) => tables.flatMap(({ columns }) => columns.map(({ rule }) => rule)));
-  const paths = all.flatMap(finalRulesOf).flatMap((rule) => (isDocumentRule(rule) ? rule.paths : []));
-  if (!all.some(hasSeedChoice) && !paths.some(({ rule }) => 'isJson' in rule)) return;
-  requireClusterVersion(metadata, 'use "unless_seed" or an unquoted constant in a document');
-}
-
-/** Returns the mask version for a full copy: the newest that every node of the cluster can refresh. */
-function usableMaskVersion(metadata: Metadata): MaskVersion {
-  return clusterVersionObstacle(metadata) === undefined ? 4 : 3;
 }

@@ -63,7 +63,7 @@ function findOrigins({ context: { metadata }, branches }: MaskParts, branch: Bra
   const tables = storedReview(metadata, branch.id)?.tables ?? [];
   const corrected = versions.map((each) => correctedRules(each, rules, tables));
   const origins = versions.filter((_, at) => isAll || corrected[at]!.length > 0).map(pointOf);
-  // A release before 0.8.0 did not record its rules. Assume the worst of each such copy that has been replaced.
+  // The rules of a copy may not be recorded. Assume the worst of each such copy that has been replaced.
   const current = branches.points.schemaCopyOf(branch)?.timeline_id;
   const unrecorded = rows
     .filter((each) => hasMaskedTimeline(each) && each.timeline_id === each.ancestor_timeline_id)

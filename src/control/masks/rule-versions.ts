@@ -16,7 +16,7 @@ export type RuleVersion = Row<'rule_versions'>;
 
 /**
  * An element of a version's stored list. Each copied table has one, with its filter and with the columns that have no
- * rule of their own. Release 0.14.0 recorded only the tables that had a filter, and without `derived`.
+ * rule of their own. A stored list may have only the tables with a filter, and no `derived`.
  */
 type Entry = [name: string, rule: string, derived?: string[]];
 

@@ -2,7 +2,7 @@
 import type { MaskInspection, PreviewRequest } from '../../api/masker/masker.ts';
 import type { RulesPreview } from '../../api/v2/masks/masks.ts';
 import { joinName } from '../../api/masks/rules-document.ts';
-import { type DatabaseRules, type MaskRule, type MaskRules, NEWEST_MASK_VERSION } from '../../api/masks/rules.ts';
+import type { DatabaseRules, MaskRule, MaskRules } from '../../api/masks/rules.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { UserPrivileges } from '../../merge/core/user-privileges.ts';
 import { Sessions } from '../core/sessions.ts';
@@ -37,7 +37,7 @@ export async function previewRules(
     }
     own = withRule(own, table, column, request.rule);
   }
-  const { tables, problems } = await readPlan(await sessions.source(cluster.open, database), own, NEWEST_MASK_VERSION);
+  const { tables, problems } = await readPlan(await sessions.source(cluster.open, database), own);
   const plan = tables.find((each) => each.table.oid === table.oid)!;
   const columns = plan.columns.filter((each) => column === undefined || each.column.name === column);
   const related = problems.filter(

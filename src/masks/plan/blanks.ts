@@ -3,7 +3,7 @@
  * rule gets one that reads none of its values. A column for which no such rule exists still stops the refresh.
  */
 import type { Client } from 'pg';
-import type { DatabaseRules, MaskRule, MaskVersion, TableRules } from '../../api/masks/rules.ts';
+import type { DatabaseRules, MaskRule, TableRules } from '../../api/masks/rules.ts';
 import type { MaskProblem } from '../../api/v2/masks/masks.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { rejectionOf } from '../core/sessions.ts';
@@ -33,9 +33,8 @@ export async function planWithBlanks(
   source: Client,
   tables: readonly Table[],
   rules: DatabaseRules,
-  maskVersion: MaskVersion,
 ): Promise<DatabasePlan> {
-  const plan = planDatabase(tables, rules, maskVersion);
+  const plan = planDatabase(tables, rules);
   const missing = Map.groupBy(
     plan.problems.filter(({ kind }) => kind === 'missing'),
     ({ schema, table }) => keyOf({ schema: schema!, name: table! }),
@@ -58,7 +57,7 @@ export async function planWithBlanks(
     }
     completed.set(key, { ...own, columns: [...own.columns, ...added] });
   }
-  const blanked = planDatabase(tables, { ...rules, tables: [...completed.values()] }, maskVersion);
+  const blanked = planDatabase(tables, { ...rules, tables: [...completed.values()] });
   // A blank can conflict with a foreign key. The remedy is a rule, so report the missing rules in that case.
   const invalid = (problems: readonly MaskProblem[]): number =>
     problems.filter(({ kind }) => kind === 'invalid').length;

@@ -1,7 +1,7 @@
 /** The checks of a plan that need Postgres, or the plan of the last refresh. None of them reads a row. */
 import { isDeepStrictEqual } from 'node:util';
 import type { Client, QueryConfig } from 'pg';
-import { alternativesOf, type DatabaseRules, type MaskRules, type MaskVersion } from '../../api/masks/rules.ts';
+import { alternativesOf, type DatabaseRules, type MaskRules } from '../../api/masks/rules.ts';
 import { OWN_PATH } from '../../merge/core/owners-path.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { rejectionOf, USERS_PATH } from '../core/sessions.ts';
@@ -29,26 +29,17 @@ export function rulesFor({ databases }: MaskRules, database: string): DatabaseRu
   return databases.find(({ name }) => name === database) ?? { name: database, tables: [] };
 }
 
-export async function readUncheckedPlan(
-  source: Client,
-  rules: DatabaseRules,
-  maskVersion: MaskVersion,
-): Promise<DatabasePlan> {
-  return withSeeds(await planByRules(source, rules, maskVersion));
+export async function readUncheckedPlan(source: Client, rules: DatabaseRules): Promise<DatabasePlan> {
+  return withSeeds(await planByRules(source, rules));
 }
 
-async function planByRules(source: Client, rules: DatabaseRules, maskVersion: MaskVersion): Promise<DatabasePlan> {
-  return planWithBlanks(source, await withOrigins(source, await readTables(source, rules.tables)), rules, maskVersion);
+async function planByRules(source: Client, rules: DatabaseRules): Promise<DatabasePlan> {
+  return planWithBlanks(source, await withOrigins(source, await readTables(source, rules.tables)), rules);
 }
 
 /** Plans a database, and has Postgres check its constants and SQL expressions. */
-export async function readPlan(
-  source: Client,
-  rules: DatabaseRules,
-  maskVersion: MaskVersion,
-  atMs = Date.now(),
-): Promise<DatabasePlan> {
-  const unfiltered = await planByRules(source, rules, maskVersion);
+export async function readPlan(source: Client, rules: DatabaseRules, atMs = Date.now()): Promise<DatabasePlan> {
+  const unfiltered = await planByRules(source, rules);
   await source.query(USERS_PATH);
   const plan = await withFilters(source, unfiltered, atMs);
   const problems = [...plan.problems];

@@ -10,7 +10,6 @@ import {
   finalRulesOf,
   isDocumentRule,
   type MaskRule,
-  type MaskVersion,
   type TableRules,
 } from '../../api/masks/rules.ts';
 import type { MaskProblem } from '../../api/v2/masks/masks.ts';
@@ -79,7 +78,7 @@ interface Placed {
 
 const SHIFT_DAYS_MAX = 36_500;
 
-export function planDatabase(tables: readonly Table[], rules: DatabaseRules, maskVersion: MaskVersion): DatabasePlan {
+export function planDatabase(tables: readonly Table[], rules: DatabaseRules): DatabasePlan {
   const problems = unknownRules(tables, rules);
   const tableRules = new Map(rules.tables.map((each) => [keyOf(each), each]));
   const placed = new Map(tables.map((table) => [table.oid, place(table, tableRules.get(keyOf(table)))]));
@@ -117,7 +116,6 @@ export function planDatabase(tables: readonly Table[], rules: DatabaseRules, mas
       lengthMax: lengthMax === Infinity ? null : lengthMax,
       isUnique: origin.column.isUnique,
       isCaseInsensitive: origin.column.isCaseInsensitive,
-      maskVersion,
     };
     for (const part of finalRulesOf(rule)) {
       const misfit = ruleMisfit(part, column, shape);

@@ -65,7 +65,7 @@ export function withMaskedDefaults(entries: readonly Entry[], plan: DatabasePlan
 export interface Accepted {
   /** The definitions that the masked branch has. A full copy has none, but has the job's hashes of their texts. */
   readonly known: readonly Entry[];
-  readonly job: MaskJob;
+  readonly job: Omit<MaskJob, 'maskVersion'>;
   /** Further texts that need no search. */
   readonly harmless: readonly string[];
 }

@@ -1,7 +1,7 @@
 /** Chooses among the rules of a guess. Postgres tries each on the sample, against the column's type and checks. */
 import { randomUUID } from 'node:crypto';
 import type { Client } from 'pg';
-import { type MaskRule, NEWEST_MASK_VERSION } from '../../api/masks/rules.ts';
+import type { MaskRule } from '../../api/masks/rules.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { rejectionOf, withoutValues } from '../core/sessions.ts';
 import { ruleMisfit } from '../plan/mask-plan.ts';
@@ -55,9 +55,7 @@ async function fits(source: Client, evidence: ColumnEvidence, rule: MaskRule): P
   }
   let masked: string[];
   try {
-    masked = spread([...new Set(cells)], TRIED_VALUES_MAX).map(
-      valueMask(rule, { ...column, maskVersion: NEWEST_MASK_VERSION }, TRIAL_SECRET),
-    );
+    masked = spread([...new Set(cells)], TRIED_VALUES_MAX).map(valueMask(rule, column, TRIAL_SECRET));
   } catch {
     // The sample has cut a long array or document.
     return true;

@@ -1,12 +1,11 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { NEWEST_MASK_VERSION, PLAUSIBLE_KINDS } from '../../api/masks/rules.ts';
+import { PLAUSIBLE_KINDS } from '../../api/masks/rules.ts';
 import { byteMask, DECLINED, VALUE_BYTES_MAX } from './byte-masks.ts';
 import { Draws, keyFor } from './keyed-hash.ts';
 import { type ComputedRule, misfitOf, valueMask, type ValueShape } from './value-mask.ts';
 import { FIRST_NAMES } from './words.ts';
 
-const VERSIONS = [1, NEWEST_MASK_VERSION] as const;
 const PLAIN = { baseType: 'text', isArray: false, lengthMax: null, isUnique: false, isCaseInsensitive: false };
 
 function texts(alphabet: string, lengthMax: number, count: number): string[] {
@@ -41,9 +40,9 @@ test('the shortcuts of text masks give the same results in every kind of column'
     ...[8, 14, 25, 36].flatMap((lengthMax) => [{ lengthMax }, { lengthMax, isUnique: true }]),
   ];
   for (const kind of [...PLAUSIBLE_KINDS, 'hash'] as const) {
-    const shapes = VERSIONS.flatMap((maskVersion) => columns.map((c) => ({ ...PLAIN, ...c, maskVersion })));
+    const shapes = columns.map((column) => ({ ...PLAIN, ...column }));
     const counts = shapes.map((shape) => (misfitOf(kind, shape) ? 0 : compare({ kind }, shape, values)));
-    assert.equal(counts[0]! > values.length / 2, !['url', 'ip', 'text'].includes(kind), kind);
+    assert.equal(counts[0]! > values.length / 2, !['phone', 'url', 'ip', 'text'].includes(kind), kind);
   }
 });
 

@@ -3,7 +3,6 @@
  *
  * Invariant: a shortcut either writes exactly the result of `valueMask`, or declines the value.
  */
-import { UNASSIGNED_PHONES } from '../../api/masks/rules.ts';
 import { FIRST_OF_CLASS, LIMITS, NEGATIVE_LIMITS, SIZE_OF_CLASS } from './formats.ts';
 import { hashBytes, type Key, keyFor } from './keyed-hash.ts';
 import { permuteSymbols } from './permutation.ts';
@@ -19,11 +18,10 @@ export type ByteMask = (input: Uint8Array, start: number, end: number, output: U
 export const VALUE_BYTES_MAX = 128;
 export const DECLINED = -1;
 
-const [SPACE, PARENTHESIS, PLUS, HYPHEN, ZERO, CAPITAL_A, CAPITAL_C] = [0x20, 0x28, 0x2b, 0x2d, 0x30, 0x41, 0x43];
+const [SPACE, HYPHEN, ZERO, CAPITAL_A, CAPITAL_C] = [0x20, 0x2d, 0x30, 0x41, 0x43];
 const [COMMA, SEMICOLON] = [0x2c, 0x3b];
 /** Up to these lengths, `permuteSymbols` never needs the value as a text. */
 const [PERMUTED_LENGTH_MAX, DIGITS_MAX] = [17, 24];
-const PHONE_DIGITS_MIN = 6;
 const DATE_LENGTH = 'YYYY-MM-DD'.length;
 /** Enough for 176 years. */
 const DAY_SLOTS = 2 ** 16;
@@ -43,7 +41,6 @@ export function byteMask(rule: ComputedRule, shape: ValueShape, secret: string):
   if (kind === 'email' || kind === 'username') return wordsMask(kind, key, shape);
   if (isCaseInsensitive) return undefined;
   if (kind === 'hash') return (input, start, end, output, at) => permuted(key, input, start, end, output, at);
-  if (kind === 'phone') return (shape.maskVersion ?? 1) < UNASSIGNED_PHONES ? phoneMask(key) : undefined;
   return kind in WORDS ? wordsMask(kind as keyof typeof WORDS, key, shape) : undefined;
 }
 
@@ -58,21 +55,6 @@ function permuted(key: Key, input: Uint8Array, start: number, end: number, outpu
   permuteSymbols(key, symbols, radixes, length, '');
   for (let i = 0; i < length; i++) output[at + i] = symbols[i]! + FIRST_OF_CLASS[input[start + i]!]!;
   return at + length;
-}
-
-function phoneMask(key: Key): ByteMask {
-  return (input, start, end, output, at) => {
-    let lastDigits = end;
-    for (let count = 0; count < PHONE_DIGITS_MIN && lastDigits > start;) if (isDigit(input[--lastDigits]!)) count++;
-    let keptTo = start;
-    for (let i = start; i < lastDigits; i++) {
-      const code = input[i]!;
-      if (isDigit(code)) keptTo = i + 1;
-      if (code !== PLUS && code !== PARENTHESIS && code !== ZERO && code !== SPACE) break;
-    }
-    for (let i = start; i < keptTo; i++) output[at++] = input[i]!;
-    return permuted(key, input, keptTo, end, output, at);
-  };
 }
 
 function integerMask(key: Key): ByteMask {

@@ -50,7 +50,7 @@ export function lengthNeeded(kind: PlausibleKind, isUnique: boolean): number {
 }
 
 export function plausibleMask(
-  kind: PlausibleKind,
+  kind: Exclude<PlausibleKind, 'phone'>,
   key: Key,
   lengthMax: number,
   isUnique: boolean,
@@ -64,13 +64,6 @@ export function plausibleMask(
     return (cut === '' ? '' : cut + separator) + token().slice(0, room);
   };
   if (kind === 'ip') return (text) => maskAddress(key, text, lengthMax);
-  if (kind === 'phone') {
-    return (text) => {
-      // Keep the prefix and the first digit, so that the number still looks like one.
-      const start = /^[+(0 ]*\d(?=(?:\D*\d){6})/.exec(text)?.[0] ?? '';
-      return start + maskText(key, text.slice(start.length), lengthMax - start.length);
-    };
-  }
   if (isUnique && lengthMax < TOKEN_LENGTH) return (text) => maskText(key, text, lengthMax);
   return (text) => {
     hashText(key, text, hash);

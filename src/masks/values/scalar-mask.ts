@@ -1,11 +1,5 @@
 /** The masks of single values: what a rule does to a cell, an element of an array, or a string in a document. */
-import {
-  ADDRESS_LISTS,
-  type MaskVersion,
-  type PlausibleKind,
-  UNASSIGNED_PHONES,
-  type ValueRule,
-} from '../../api/masks/rules.ts';
+import type { PlausibleKind, ValueRule } from '../../api/masks/rules.ts';
 import { dateShift, maskBytes, maskFloat, maskMoney, maskNumber, maskText, maskUuid } from './formats.ts';
 import { withinLimits } from './date-limits.ts';
 import { keyFor } from './keyed-hash.ts';
@@ -26,8 +20,6 @@ export interface ValueShape {
   readonly lengthMax: number | null;
   readonly isUnique: boolean;
   readonly isCaseInsensitive: boolean;
-  /** The default is 1. */
-  readonly maskVersion?: MaskVersion | undefined;
 }
 
 export const TEXT_TYPES = ['text', 'varchar', 'bpchar', 'citext', 'name'];
@@ -68,17 +60,16 @@ export function isAddressList(text: string): boolean {
 }
 
 export function textMask(kind: PlausibleKind | 'hash', shape: ValueShape, secret: string): ValueMask {
-  const { isUnique, isCaseInsensitive, maskVersion = 1 } = shape;
+  const { isUnique, isCaseInsensitive } = shape;
   const key = keyFor(secret, kind);
   const room = shape.lengthMax ?? Infinity;
-  if (kind === 'phone' && maskVersion >= UNASSIGNED_PHONES) return phoneMask(key, room, isUnique);
+  if (kind === 'phone') return phoneMask(key, room, isUnique);
   const mask: ValueMask =
     kind === 'hash' ? (text) => maskText(key, text, room) : plausibleMask(kind, key, room, isUnique);
-  // The path of a URL is case-sensitive, and prose has no usual spelling. Both keep the results of version 1.
-  if (maskVersion === 1 || kind === 'url' || kind === 'text') {
+  // The path of a URL is case-sensitive, and prose has no usual spelling.
+  if (kind === 'url' || kind === 'text') {
     return isCaseInsensitive ? (text) => mask(text.toLowerCase()) : mask;
   }
-  if (kind === 'phone') return mask;
   if (kind === 'hash') {
     return (text) => {
       if (text.length !== 36 || !UUID.test(text)) return mask(text);
@@ -91,7 +82,7 @@ export function textMask(kind: PlausibleKind | 'hash', shape: ValueShape, secret
       const end = kind === 'email' ? masked.indexOf('@') : masked.length;
       return inCaseOf(key, text, masked.slice(0, end)) + masked.slice(end);
     };
-    if (kind !== 'email' || maskVersion < ADDRESS_LISTS) return maskOne;
+    if (kind !== 'email') return maskOne;
     return (text) => {
       const list = isAddressList(text) ? text.replace(/[^\s,;]+/g, maskOne) : undefined;
       return list !== undefined && list.length <= room ? list : maskOne(text);

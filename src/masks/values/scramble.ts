@@ -28,7 +28,7 @@ const PERSONAL_KEY = /[^@]@|\S\s+\S|:\/\/|^\+?(?:[().-]*\d){7,}$/;
 export function scrambleText(shape: ValueShape, secret: string): ValueMask {
   const key = keyFor(secret, 'hash');
   const room = shape.lengthMax ?? Infinity;
-  const hash = textMask('hash', { ...shape, maskVersion: 2 }, secret);
+  const hash = textMask('hash', shape, secret);
   const plain = (text: string): string => {
     // Mask again while the result looks like something else, because another text could have that result.
     let masked = maskText(key, text, room);

@@ -2,7 +2,7 @@
  * Turns a rule into a function on values in Postgres' text format. Masks run in this process, so neither Postgres
  * server learns the secret.
  *
- * A refresh finds a row by masking its old key again. The results of a mask version may therefore never change.
+ * A refresh finds a row by masking its old key again. A change of any result must raise `MASK_VERSION`.
  */
 import {
   DEFAULT_SHIFT_DAYS,

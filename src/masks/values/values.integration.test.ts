@@ -41,7 +41,7 @@ test('documents in text and hstore columns stay valid, and agree with the column
   assert.deepEqual(await copy.inCopy(`SELECT count(*), bool_or(t::text ~* 'zqxj') FROM t`), [['4', false]]);
 });
 
-test('a version 1 branch keeps its masks in a refresh, and a version 2 copy keeps equal values equal', async () => {
+test('case variants of a key stay equal, and only a job with the same mask version refreshes them', async () => {
   const copy = await servers.create(`CREATE EXTENSION citext;
     CREATE TABLE users (email text PRIMARY KEY, visits int); CREATE TABLE invitations (ci citext, padded char(60));
     INSERT INTO users VALUES ('Ann@corp.test', 0), ('ann@corp.test', 0), ('ANN@CORP.TEST', 0);
@@ -50,14 +50,12 @@ test('a version 1 branch keeps its masks in a refresh, and a version 2 copy keep
   const joins = `SELECT count(*) FILTER (WHERE email::citext = ci),
     count(*) FILTER (WHERE lower(email) = lower(padded)),
     count(*) FILTER (WHERE email = ci AND email = padded) FROM users, invitations`;
-  for (const maskVersion of [1, 2] as const) {
-    copy.maskVersion = maskVersion;
-    await copy.fill(rules);
-    const emails = await copy.inCopy('SELECT email FROM users ORDER BY 1');
-    await copy.inSource('UPDATE users SET visits = visits + 1');
-    const { copiedTables, deletedRowCount } = await copy.refresh();
-    assert.deepEqual([copiedTables, deletedRowCount], [[], 3]);
-    assert.deepEqual(await copy.inCopy(`SELECT email FROM users WHERE visits = ${maskVersion} ORDER BY 1`), emails);
-    assert.deepEqual(await copy.inCopy(joins), maskVersion === 1 ? [['1', '1', '0']] : await copy.inSource(joins));
-  }
+  await copy.fill(rules);
+  const emails = await copy.inCopy('SELECT email FROM users ORDER BY 1');
+  await copy.inSource('UPDATE users SET visits = visits + 1');
+  const { copiedTables, deletedRowCount } = await copy.refresh();
+  assert.deepEqual([copiedTables, deletedRowCount], [[], 3]);
+  assert.deepEqual(await copy.inCopy(`SELECT email FROM users WHERE visits = 1 ORDER BY 1`), emails);
+  assert.deepEqual(await copy.inCopy(joins), await copy.inSource(joins));
+  await assert.rejects(copy.refresh({ maskVersion: 3 }), /needs mask version 3/);
 });

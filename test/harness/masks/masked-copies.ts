@@ -8,9 +8,9 @@ import { Client } from 'pg';
 import type { CopyNeeded, MaskInspection, MaskJob, MaskWatcher } from '../../../src/api/masker/masker.ts';
 import {
   type DatabaseRules,
+  MASK_VERSION,
   type MaskRule,
   type MaskRules,
-  NEWEST_MASK_VERSION,
   type TableRules,
 } from '../../../src/api/masks/rules.ts';
 import type { Seeds } from '../../../src/api/masks/seeds.ts';
@@ -128,7 +128,6 @@ export class MaskedCopy {
   #acceptedTexts: MaskJob['acceptedTexts'];
   /** The name of the masked database. */
   database = '';
-  maskVersion = NEWEST_MASK_VERSION;
   /** The current time for row filters. */
   nowMs = Date.now();
 
@@ -231,12 +230,11 @@ export class MaskedCopy {
   }
 
   #job(rules: MaskRules): MaskJob {
-    const { maskVersion, nowMs: atMs } = this;
     return {
       rules,
       secret: SECRET,
-      maskVersion,
-      atMs,
+      maskVersion: MASK_VERSION,
+      atMs: this.nowMs,
       previousRules: this.#rules,
       reviewedTables: this.#reviewedTables,
       acceptedTexts: this.#acceptedTexts,

@@ -8,6 +8,8 @@ import { parseRules } from '../../../api/masks/rules-document.ts';
 import type { Masking, MaskPurge, MaskRun } from '../../../api/v2/masks/masks.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { formatLsn } from '../../../postgres/lsn.ts';
+import { LINK_VERSIONS } from '../../../api/cluster/versions.ts';
+import { MASK_VERSION } from '../../../api/masks/rules.ts';
 import { holdersOf } from '../../access/lineage.ts';
 import { unsearchedAdvice } from '../exposures.ts';
 import { storedReview } from '../mask-records.ts';
@@ -52,32 +54,25 @@ function failAt(api: Api, wanted: string, message = 'column users.note has no ru
   };
 }
 
-test('a branch gets the newest masks at a full copy or for phone numbers, once the cluster version allows them', async () => {
+test('a branch of another mask version gets one full copy, after the upgrade of its cluster', async () => {
   await using api = new Api();
   const { metadata, masker } = api.world;
+  const { at, id, safe, write, refresh } = await maskedTeam(api);
   const settings = new Settings(metadata);
-  settings.set('cluster-version', '18');
-  const { id, write, refresh } = await maskedTeam(api);
-  const run = async (options?: Json) => {
+  for (const maskVersion of [undefined, MASK_VERSION - 1]) {
+    metadata.update('masking_rules', id, { review: JSON.stringify({ ...storedReview(metadata, id), maskVersion }) });
+    settings.set('cluster-version', String(LINK_VERSIONS.oldest));
+    await api.refused(409, ['cluster finalize'], 'POST', `${safe}/refresh`, {});
+    await api.refused(409, ['cluster finalize'], 'POST', `${at}/masked_branches`, { rules: rulesWith('email') });
+    settings.set('cluster-version', String(LINK_VERSIONS.newest));
+    failAt(api, 'fill');
+    await assert.rejects(refresh());
+    masker.onStep = () => {};
+    assert.match((await refresh()).copy_reason!, /has changed the masks/);
+    assert.equal((await refresh()).method, 'none');
     write();
-    return [(await refresh(options)).method, masker.jobs.at(-1)!.maskVersion ?? 1];
-  };
-  assert.deepEqual(await run({ full: true }), ['copy', 3]);
-  // Release 0.13 stores no version.
-  const { maskVersion: _, ...review } = storedReview(metadata, id)!;
-  metadata.update('masking_rules', id, { review: JSON.stringify(review) });
-  assert.deepEqual(await run(), ['changes', 1]);
-  failAt(api, 'fill');
-  await assert.rejects(run({ full: true }));
-  masker.onStep = () => {};
-  assert.deepEqual(await run(), ['changes', 1]);
-  assert.deepEqual(await run({ rules: rulesWith('hash') }), ['copy', 3]);
-  assert.equal((await refresh()).method, 'none');
-  assert.deepEqual(await run({ rules: rulesWith('phone') }), ['copy', 3]);
-  assert.deepEqual(await run(), ['changes', 3]);
-  settings.set('cluster-version', '19');
-  assert.match((await refresh()).copy_reason!, /strangers' numbers/);
-  assert.deepEqual(await run(), ['changes', 4]);
+    assert.equal((await refresh()).method, 'changes');
+  }
 });
 
 test('a masked branch shares no history with its source, and only refreshes can change it', async () => {
@@ -473,14 +468,12 @@ test('a database that was not searched needs acceptance, and a refresh searches 
   const { safe, write, refresh } = await maskedTeam(api);
   const { masker } = api.world;
   write();
-  for (const findings of [{ warnings: [{ kind: 'incomplete', database: 'stratadb', message: 'late' }] }, {}] as const) {
-    masker.findings = findings;
-    const { risks } = await api.ok(409, 'POST', `${safe}/refresh`);
-    assert.deepEqual(
-      (risks as Json[]).map((each) => [each['name'], each['subject']]),
-      [['accept_exposed', 'stratadb']],
-    );
-  }
+  masker.findings = { warnings: [{ kind: 'incomplete', database: 'stratadb', message: 'late' }] };
+  const { risks } = await api.ok(409, 'POST', `${safe}/refresh`);
+  assert.deepEqual(
+    (risks as Json[]).map((each) => [each['name'], each['subject']]),
+    [['accept_exposed', 'stratadb']],
+  );
   await refresh({ accept_exposed: ['stratadb'] });
   masker.findings = { warnings: [] };
   const inspect = mock.method(masker, 'inspect');
@@ -539,10 +532,6 @@ test('only a maintainer of the source gets the rules back, and keeping more seed
   assert.deepEqual(await api.ok(200, 'GET', `${safe}/masks/rules`, undefined, maintainer.headers), { rules });
   for (const { headers } of [developer, projectKey])
     await api.ok(403, 'GET', `${safe}/masks/rules`, undefined, headers);
-  new Settings(api.world.metadata).set('cluster-version', '18');
-  for (const each of [rules, rulesWith({ json: { a: { constant: false } } })]) {
-    await api.refused(409, ['unquoted constant'], 'POST', `${safe}/refresh`, { rules: each });
-  }
 });
 
 test('restricting a branch lists its masked copies, and sampling its rows for masking rules is audited', async () => {

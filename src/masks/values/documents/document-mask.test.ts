@@ -11,7 +11,7 @@ function ruleOf(written: unknown): ComputedRule {
 
 function maskOf(written: unknown, shape: Partial<ValueShape> = {}) {
   const plain = { baseType: 'text', isArray: false, lengthMax: null, isUnique: false, isCaseInsensitive: false };
-  return valueMask(ruleOf(written), { ...plain, maskVersion: 2, ...shape }, 'golden');
+  return valueMask(ruleOf(written), { ...plain, ...shape }, 'golden');
 }
 
 const JSONB = { baseType: 'jsonb' };
@@ -78,16 +78,14 @@ test('scramble masks the keys that are personal, unless a path names them', () =
   assert.deepEqual(Object.keys(JSON.parse(masked) as object), [...personal.map(scramble), 'role', 'Last login']);
 });
 
-test('version 2 of an older rule reveals no more of a JSON string than version 1', () => {
+test('a rule reveals nothing of a JSON string that has an unexpected form', () => {
   const json = { inner: 'hash', flag: 'name', note: 'shift', 'deep.email': 'null', 'all.*.email': 'null' };
   const [inner, deep] = ['{"id":7,"a@b.c":"true"}', '{"email":"a","fax":"b"}'];
   const document = JSON.stringify({ inner, flag: 'true', note: '1990-02-28 met Ann', deep, all: [deep] });
-  const [first, second] = ([1, 2] as const).map(
-    (maskVersion) => JSON.parse(maskOf({ json, others: 'keep' }, { ...JSONB, maskVersion })(document)) as object,
-  );
-  const both = { inner: '{"vl":4,"a@z.q":"effb"}', flag: maskOf('name')('true'), deep: null };
-  assert.deepEqual(first, { ...both, note: '1990-04-26 met Ann', all: [deep] });
-  assert.deepEqual(second, { ...both, note: null, all: ['{"email":null,"fax":"b"}'] });
+  assert.deepEqual(JSON.parse(maskOf({ json, others: 'keep' }, JSONB)(document)), {
+    ...{ inner: '{"vl":4,"a@z.q":"effb"}', flag: maskOf('name')('true'), deep: null },
+    ...{ note: null, all: ['{"email":null,"fax":"b"}'] },
+  });
 });
 
 test('paths continue into a string that is scrambled', () => {
@@ -95,10 +93,9 @@ test('paths continue into a string that is scrambled', () => {
   assert.deepEqual(JSON.parse(masked), { a: '{"theme":"x","b":"r"}' });
 });
 
-test('in version 2, a date in a document keeps only its format under hash', () => {
-  const hashed = (text: string, maskVersion: 1 | 2 = 2): string =>
-    (JSON.parse(maskOf({ json: { '*': 'hash' } }, { ...JSONB, maskVersion })(`["${text}"]`)) as string[])[0]!;
-  assert.equal(hashed('1990-02-28', 1), '6145-69-73');
+test('a date in a document keeps only its format under hash', () => {
+  const hashed = (text: string): string =>
+    (JSON.parse(maskOf({ json: { '*': 'hash' } }, JSONB)(`["${text}"]`)) as string[])[0]!;
   const dates = ['1990-02-28', '0001-01-01', '1990-02-28 10:00:00 +0100 CET', '2024-02-29T23:00:07.250-05:00'];
   assert.deepEqual(
     [...dates, '2024-03-01T04:00:07.25Z', '2024-01-01T00:30+01:00[Europe/Paris]'].map((text) => hashed(text)),
@@ -193,8 +190,8 @@ test('a document stays valid within the length of its column', () => {
   assert.match(maskOf('scramble', { lengthMax: 8 })('ann@x.de'), /^(?!ann)[a-z]{3}@[a-z]\.[a-z]{2}$/);
 });
 
-test('from version 3, a YAML integer keeps its notation, and gets the mask of its value', () => {
-  const mask = maskOf('scramble', { maskVersion: 3 });
+test('a YAML integer keeps its notation, and gets the mask of its value', () => {
+  const mask = maskOf('scramble');
   const valueOf = (text: string) => parse(text, { version: '1.1' }) as number;
   for (let number = 100; number < 400; number++) {
     const expected = valueOf(mask(`--- ${number}\n`));
@@ -211,6 +208,5 @@ test('from version 3, a YAML integer keeps its notation, and gets the mask of it
   }
   assert.equal(mask('--- 1_000_000\n'), mask('--- 1000000\n'));
   assert.equal(valueOf(mask('--- -0x1F4\n')), valueOf(mask('--- -500\n')));
-  assert.equal(mask("--- '0x1F'\n"), scramble("--- '0x1F'\n"));
-  assert.equal(typeof valueOf(scramble('--- 0x1F\n')), 'string', 'version 2 is unchanged');
+  assert.equal(typeof valueOf(mask("--- '0x1F'\n")), 'string');
 });

@@ -19,7 +19,7 @@ const EMBEDDED_DEPTH_MAX = 3;
 
 /** A value of type `json` or `jsonb` that cannot be read, because it is nested too deeply, is emptied. */
 export function documentMask(rule: Rule, shape: ValueShape, secret: string): (text: string) => string | undefined {
-  const top = topOf(rule, shape, secret, false);
+  const top = topOf(rule, secret, false);
   if (shape.baseType === 'hstore') return (text) => maskHstore(text, top);
   if (TEXT_TYPES.includes(shape.baseType)) return unpadded(shape, textColumnMask(rule, shape, secret, top));
   return (text) =>
@@ -38,10 +38,7 @@ function textColumnMask(rule: Rule, shape: ValueShape, secret: string, top: Posi
     return maskEmbedded(text, position) ?? guarded(() => maskYaml(text, position));
   };
   // If the result is too long, use masks that keep the length of each value. If that fails too, remove all values.
-  const shorter = [
-    topOf(rule, shape, secret, true),
-    topOf({ kind: 'json', paths: [], others: 'remove' }, shape, secret, true),
-  ];
+  const shorter = [topOf(rule, secret, true), topOf({ kind: 'json', paths: [], others: 'remove' }, secret, true)];
   const fits = (text: string): boolean => text.length <= room || Array.from(text).length <= room;
   return (text) => {
     for (const position of [top, ...shorter]) {
@@ -78,18 +75,8 @@ function hasScramble(rule: Rule): boolean {
   return rule.kind === 'scramble' || rule.paths.some((each) => each.rule.kind === 'scramble');
 }
 
-function topOf(rule: Rule, column: ValueShape, secret: string, keepsLength: boolean): Position {
-  const { baseType, maskVersion = 1 } = column;
-  const shape = {
-    baseType: 'text',
-    isArray: false,
-    lengthMax: null,
-    isUnique: false,
-    isCaseInsensitive: false,
-    maskVersion,
-  };
-  // Version 1 of the rule `json` on a JSON column masks every string alike, whatever it contains.
-  const readsStrings = maskVersion > 1 || hasScramble(rule) || !baseType.startsWith('json');
+function topOf(rule: Rule, secret: string, keepsLength: boolean): Position {
+  const shape = { baseType: 'text', isArray: false, lengthMax: null, isUnique: false, isCaseInsensitive: false };
   const key = keyFor(secret, 'hash');
   const ofNumber: ValueMask = (text) => maskNumber(key, text);
   const fitted = (mask: (text: string) => string | undefined) => (text: string) => {
@@ -106,7 +93,6 @@ function topOf(rule: Rule, column: ValueShape, secret: string, keepsLength: bool
       return { kind: 'replace', apply: ({ type }) => (type === 'null' ? NULL : constant) };
     }
     const mask = scalarMask(each, shape, secret);
-    if (!readsStrings) return maskAction('mask', mask, ofNumber);
     const isShift = each.kind === 'shift';
     const ofDate = isShift ? isoDateShift(secret, each.days, each.keepsOrder === true) : isoDateHash(secret);
     const ofString = (text: string): string | undefined => {
@@ -120,7 +106,7 @@ function topOf(rule: Rule, column: ValueShape, secret: string, keepsLength: bool
   };
   let depth = 0;
   const embedded: Context['embedded'] = (text, position) => {
-    if (!readsStrings || depth === EMBEDDED_DEPTH_MAX) return undefined;
+    if (depth === EMBEDDED_DEPTH_MAX) return undefined;
     depth++;
     try {
       return maskEmbedded(text, position);
@@ -128,7 +114,7 @@ function topOf(rule: Rule, column: ValueShape, secret: string, keepsLength: bool
       depth--;
     }
   };
-  const context: Context = { maskVersion, scramble, embedded };
+  const context: Context = { scramble, embedded };
   if (rule.kind === 'scramble') return new Position(context, [], scramble);
   const wildcards = ({ path }: JsonPathRule): number => path.filter((step) => step === '*').length;
   const paths = rule.paths

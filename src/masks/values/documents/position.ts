@@ -1,5 +1,4 @@
 /** Decides which rule applies at each position of a document, whatever its syntax. */
-import type { MaskVersion } from '../../../api/masks/rules.ts';
 import type { ValueMask } from '../scalar-mask.ts';
 import { isPersonalKey } from '../scramble.ts';
 
@@ -25,7 +24,6 @@ export interface Path {
 
 /** What all positions of a document share. */
 export interface Context {
-  readonly maskVersion: MaskVersion;
   readonly scramble: Action;
   /** Masks the document that a string contains. Returns undefined if it contains none. */
   readonly embedded: (text: string, position: Position) => string | undefined;
@@ -52,10 +50,6 @@ export class Position {
   /** False if an object or array here is replaced or removed as a whole. Pass it to `replacement` then. */
   get isEntered(): boolean {
     return this.#deeper.length > 0 || (this.action !== undefined && this.action.kind !== 'replace');
-  }
-
-  get maskVersion(): MaskVersion {
-    return this.#context.maskVersion;
   }
 
   get isKept(): boolean {

@@ -172,7 +172,7 @@ function maskScalar(node: yaml.Scalar, position: Position): Value | undefined {
   const rest = isBinary ? Buffer.from(text, 'base64').toString() : text.slice(prefix.length);
   const isTyped = isDecimal || /:(?:int|float|bool|null)$/.test(tag) || (isPlain && prefix === '' && tag === '');
   const isNumber = isDecimal && /^-?0\.\d+e-?\d+$/i.test(rest);
-  const integer = isTyped && !isDecimal && position.maskVersion > 2 ? integerOf(rest) : undefined;
+  const integer = isTyped && !isDecimal ? integerOf(rest) : undefined;
   const type = isNumber || integer !== undefined ? 'number' : isTyped ? typeOf(rest) : 'string';
   const masked = position.scalar({ type, text: integer?.decimal ?? rest });
   if (masked === undefined) return undefined;
