@@ -99,10 +99,10 @@ export interface ComputeLifecycle {
   setProduction(endpointId: string, isProduction: boolean): Promise<void>;
   /**
    * Rejects the writes of a running primary at its quota, or allows them again. The refusal ends after five minutes
-   * unless it is repeated, so that a lost call cannot leave it in force. Needs cluster version 14.
+   * unless it is repeated, so that a lost call cannot leave it in force.
    */
   refuseWrites(endpointId: string, refusal: WriteRefusal | null): Promise<void>;
-  /** Returns the size of a running primary's unlogged and temporary tables. Needs cluster version 14. */
+  /** Returns the size of a running primary's unlogged and temporary tables. */
   localBytes(endpointId: string): Promise<number>;
   /**
    * Announces that the compute's next suspend frees memory for production. The error of its sessions then names that
@@ -184,7 +184,7 @@ export interface ComputeAdmin extends ScriptRunner, PastQueries {
   schema(endpointId: string, database: string, signal?: AbortSignal): Promise<string>;
   /** The tables of a running compute's database. */
   tables(endpointId: string, database: string): Promise<readonly DescribedTable[]>;
-  /** Resolves to whether each grant was applied in full (agent/imported-grants.ts). Needs cluster version 10. */
+  /** Resolves to whether each grant was applied in full (agent/imported-grants.ts). */
   applyGrants(endpointId: string, database: string, grants: readonly ImportedGrant[]): Promise<boolean[]>;
   /** Counts the rows of tables in a running primary, for a cutover (follow/physical/table-summaries.ts). */
   summarizeTables(endpointId: string, ...request: Parameters<SummarizeCopy>): ReturnType<SummarizeCopy>;
@@ -210,7 +210,7 @@ export interface ComputeAdmin extends ScriptRunner, PastQueries {
   finishRecording(endpointId: string): Promise<Recording>;
   /**
    * Describes a database's logged tables, and may analyze some. `rehearsed` has the sizes of the tables that a
-   * recording has read. Needs cluster version 19.
+   * recording has read. The previous release lacks this method.
    */
   productionTables(
     endpointId: string,
@@ -223,14 +223,13 @@ export interface ComputeAdmin extends ScriptRunner, PastQueries {
   allowExtensions(names: readonly string[]): Promise<void>;
   /** Lists the extensions available for this Postgres version. */
   extensions(pgVersion: number, pgBuild?: PgBuildName): Promise<readonly Extension[]>;
-  /** Needs cluster version 10. The first call for a Postgres version takes about a second. */
+  /** The first call for a Postgres version takes about a second. */
   icuCollations(pgVersion: number, pgBuild?: PgBuildName): Promise<IcuCollations>;
   /** Lists the libraries that computes of this Postgres version can preload. */
   preloadLibraries(pgVersion: number, pgBuild?: PgBuildName): Promise<readonly PreloadLibrary[]>;
   /**
    * Lists the Postgres builds of one major or, for null, of all. `ownDirs` are further bin directories to look in. With
-   * `needsAllHosts`, the list is empty unless every agent of a cluster answers. This and the next two methods need
-   * cluster version 17.
+   * `needsAllHosts`, the list is empty unless every agent of a cluster answers.
    */
   builds(pgVersion: number | null, ownDirs: readonly string[], needsAllHosts?: boolean): Promise<readonly PgBuild[]>;
   /** Returns what the data of a running primary needs, but its build lacks. */
@@ -329,7 +328,7 @@ export interface ClusterInventory {
    */
   readonly databases: readonly {
     readonly name: string;
-    /** An agent of an earlier release reports neither `columns`, which have their types, nor `isEmpty`. */
+    /** An agent of the previous release reports neither `columns`, which have their types, nor `isEmpty`. */
     readonly unloggedTables: readonly {
       readonly schema: string;
       readonly name: string;
@@ -357,21 +356,18 @@ export interface UpgradeInventory extends Pick<
   readonly closedDatabases: readonly string[];
   readonly extensions: readonly { readonly name: string; readonly database: string; readonly owner: string }[];
   readonly unloggedTables: readonly string[];
-  /**
-   * The Postgres settings that are set on roles and databases. An agent of an earlier release omits this field,
-   * `membersOfOwners` and `otherRoleManagers`.
-   */
-  readonly settings?: readonly { readonly name: string; readonly value: string; readonly holders: readonly string[] }[];
+  /** The Postgres settings that are set on roles and databases. */
+  readonly settings: readonly { readonly name: string; readonly value: string; readonly holders: readonly string[] }[];
   /**
    * Lists the Postgres roles that are members of a project owner role. Each entry has the form `MEMBER in OWNER`, with
    * the names of the two roles.
    */
-  readonly membersOfOwners?: readonly string[];
+  readonly membersOfOwners: readonly string[];
   /**
    * The Postgres roles that can manage other roles without being project owners. They have CREATEROLE, or the ADMIN
    * option on a role that has other members.
    */
-  readonly otherRoleManagers?: readonly string[];
+  readonly otherRoleManagers: readonly string[];
 }
 
 export interface UncomparedRows {

@@ -122,7 +122,7 @@ export interface Storage {
   readonly upgrades?: TimelineUpgrades | undefined;
   /** Follows a source by physical replication, which needs no compute. */
   readonly physicalFollower: Follower;
-  /** Lists and finds commits. Needs cluster version 18. */
+  /** Lists and finds commits. */
   readonly commits: CommitReader;
   /** Lists the timelines on all storage services. Never rejects, and does not wait long for any service. */
   listTimelines(): Promise<StoredTimelines>;
@@ -286,7 +286,7 @@ export type InheritedSecrets = 'passwords' | 'all';
 export interface Isolation {
   /** From this LSN on, the Postgres cluster no longer has the inherited credentials that were replaced. */
   readonly lsn: Lsn;
-  /** Empty. A control plane of 0.19.0 reads this list during the upgrade of a cluster. */
+  /** Empty. A control plane of the previous release reads this list during the upgrade of a cluster. */
   readonly passwords: readonly never[];
 }
 
@@ -373,17 +373,14 @@ export interface ComputeSpec {
   readonly leastCu?: number;
   /**
    * Present if the shared buffers and the number of worker processes follow the compute (compute/tuning/). Absent for
-   * an internal branch, which must not take the budget of endpoints, and before cluster version 16.
+   * an internal branch, which must not take the budget of endpoints.
    */
   readonly isTuned?: true;
-  /**
-   * Whether the branch is production (control/core/production.ts). A control plane of an earlier release omits it, and
-   * the compute then counts as production.
-   */
+  /** Whether the branch is production (control/core/production.ts). If absent, the compute counts as production. */
   readonly isProduction?: boolean;
   /**
-   * The cached pages that the compute may share (control/access/cache-sharing.ts). If absent, as from a control
-   * plane of an earlier release, the compute uses no base and borrows no pages.
+   * The cached pages that the compute may share (control/access/cache-sharing.ts). If absent, the compute uses no base
+   * and borrows no pages.
    */
   readonly sharing?: CacheSharing | undefined;
   /** Present if a quota keeps the primary's clients from writing. */
@@ -498,7 +495,7 @@ export interface StartedCompute extends RunningCompute {
    * `disableSubscriptions`.
    */
   readonly disabledSubscriptions?: readonly string[];
-  /** Present if the start has applied `ownSlots`. An agent of an earlier release ignores them. */
+  /** Present if the start has applied `ownSlots`. An agent of the previous release ignores them. */
   readonly hasOwnSlots?: true;
 }
 

@@ -64,7 +64,7 @@ export interface ImportableCluster {
   readonly pgVersion: number;
   readonly systemId: string;
   readonly relationBytes: number;
-  /** True if its configuration compresses values with LZ4. Absent from pageservers of earlier releases. */
+  /** True if its configuration compresses values with LZ4. */
   readonly usesLz4?: boolean;
   /** Notes for the user about what will differ after the import. */
   readonly notes: readonly string[];
@@ -327,7 +327,7 @@ export interface LogIdentity extends TimelineIdentity {
    * timeline has been written to.
    */
   readonly hasWal: boolean;
-  /** The end of the WAL that the pageserver has ingested, all of which is committed. Absent before release 0.5. */
+  /** The end of the WAL that the pageserver has ingested, all of which is committed. */
   readonly ingestedLsn?: Lsn;
 }
 
@@ -608,7 +608,7 @@ export class PageserverClient {
     await this.#rpc.call('collectGarbage', { tenantId }, { timeoutMs: COLLECT_TIMEOUT_MS });
   }
 
-  /** Returns the size of the timeline's data at its last ingested LSN. Needs cluster version 16. */
+  /** Returns the size of the timeline's data at its last ingested LSN. */
   async dataSize(timelineId: string): Promise<DataSize> {
     return (await this.#rpc.call('dataSize', { timelineId })).result as DataSize;
   }

@@ -47,10 +47,7 @@ export interface SafekeeperProcessConfig extends ProcessConfig {
    */
   readonly checksDisk?: boolean;
   readonly offload?: Partial<OffloadLimits>;
-  /**
-   * The supervisor's address. The safekeeper asks the supervisor to verify WAL reader passwords that earlier releases
-   * issued.
-   */
+  /** The supervisor's address. The safekeeper asks the supervisor to verify the keys of WAL readers. */
   readonly supervisor?: ServiceAddress;
 }
 

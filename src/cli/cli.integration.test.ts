@@ -616,12 +616,12 @@ test('status and doctor show the lowest confinement level, which is not a proble
   for (const name of ['b', 'c']) agents.push({ name, status: { level: 'landlock', reason: 'no namespaces' } });
   assert.equal(await terminal.ok('doctor'), 'confinement level landlock on b, c (no namespaces)\nno problems found');
 
-  agents.push({ name: 'old', status: undefined });
+  agents.push({ name: 'd', status: { level: 'none', reason: 'no Landlock' } });
   for (const command of ['status', 'doctor']) {
     assert.deepEqual((await terminal.json<{ confinement: unknown }>(command)).confinement, {
       level: 'none',
-      reason: 'the agent runs a release without confinement',
-      agents: ['old'],
+      reason: 'no Landlock',
+      agents: ['d'],
     });
   }
 });

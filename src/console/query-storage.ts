@@ -101,7 +101,7 @@ export class QueryStorage {
   #pastQueries(): readonly PastQuery[] {
     const runs = read<PastQuery[] | undefined>(`${this.#name}-runs`, undefined);
     if (runs !== undefined) return runs;
-    // Releases before 0.8 stored one draft and one history for the whole project.
+    // Earlier releases stored one draft and one history for the whole project.
     const texts = new Set([read<string>(`${this.#name}-draft`, ''), ...read<string[]>(`${this.#name}-history`, [])]);
     return [...texts].filter((text) => text !== '').map((text) => ({ text }));
   }

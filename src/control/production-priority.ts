@@ -86,7 +86,7 @@ export class ProductionPriority {
       if (this.#told.get(id) === isProduction) continue;
       this.#told.set(id, isProduction);
       const call = computes.setProduction(id, isProduction).catch((error: unknown) => {
-        // An agent of an earlier release rejects the call, and stops no branch.
+        // Any other error would recur.
         if (!['unavailable', 'timeout'].includes(toStrataError(error).code)) return;
         log.debug({ endpointId: id, err: error }, 'could not update the priority of a compute yet');
         this.#told.delete(id);

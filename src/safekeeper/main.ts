@@ -36,10 +36,7 @@ export interface SafekeeperConfig {
   /** An additional Unix socket to listen on, for clients on the same host. */
   readonly socketPath?: string;
   readonly identity: Identity;
-  /**
-   * The service that verifies passwords for WAL streaming that earlier Strata releases issued. If absent, such
-   * passwords are rejected.
-   */
+  /** The service that verifies the keys of WAL readers (api/wal-keys.ts). If absent, such keys are rejected. */
   readonly supervisor?: ServiceAddress;
   readonly log: Logger;
   /** The inactivity timeout for clients of the Postgres replication protocol. Defaults to one minute. */

@@ -456,7 +456,15 @@ export class FakeComputes implements ComputeLifecycle, ComputeAdmin, ComputeMerg
 
   async upgradeInventory() {
     const replication = { logicalSlots: [], enabledSubscriptions: [] };
-    return { ...replication, preparedTransactions: [], closedDatabases: [], extensions: [], unloggedTables: [] };
+    const roles = { settings: [], membersOfOwners: [], otherRoleManagers: [] };
+    return {
+      ...replication,
+      ...roles,
+      preparedTransactions: [],
+      closedDatabases: [],
+      extensions: [],
+      unloggedTables: [],
+    };
   }
 
   async finishUpgrade(): Promise<void> {}

@@ -3,7 +3,7 @@ The cluster's keys are in the Secret NAME-cluster-keys. Control creates it, and 
 that applies or prunes the chart could then empty or delete it.
 
 Control fills both objects here, and fills them again if they are emptied. The Secret is a second copy of the keys. It
-is the only copy of a release that is being upgraded from 0.4.0, and would be pruned if the chart did not render it.
+can be the only copy at an upgrade, and would be pruned if the chart did not render it.
 */}}
 {{- $kept := include "strata.kept" . | fromYaml }}
 apiVersion: v1

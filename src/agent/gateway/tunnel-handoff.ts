@@ -23,8 +23,8 @@ export async function offerTunnel(socket: Socket, ticket: Ticket, sockets: Socke
   if (tlsClients !== 'all' || ticket.isReturned) return socket;
   const hello = await readClientHello(socket);
   const message = Buffer.concat([ticket.secret, hello]);
-  // A proxy that accepts the ticket as a pre-shared key has the ticket's ID in its ClientHello. Proxies of release
-  // 0.6.0 accept only the agent's certificate.
+  // A proxy that accepts the ticket as a pre-shared key has the ticket's ID in its ClientHello. Any other peer gets
+  // the agent's certificate.
   const canHandOff = hello.includes(ticket.id) && message.length <= READ_BYTES_MAX;
   const fd = canHandOff ? sockets.copyDescriptor(handleOf(socket)?.fd ?? -1) : -1;
   if (fd < 0) {

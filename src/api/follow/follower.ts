@@ -24,7 +24,7 @@ export interface FollowExclusions {
   readonly tables: readonly { readonly schema: string; readonly name: string }[];
   /** Extensions that are left out, together with everything that depends on them. */
   readonly extensions: readonly string[];
-  /** Absent if nothing is excluded, and until a follow from before release 0.20.0 has run again. */
+  /** Absent if nothing is excluded, and until a follow that stored only names has run again. */
   readonly bound?: BoundObjects;
 }
 

@@ -13,7 +13,7 @@ export async function hasFollowState(client: Client): Promise<boolean> {
 
 /** What one commit of the branch has applied. The row `position` stores it (follow/logical/branch-state.ts). */
 export interface SourceEntry {
-  /** The number of the source's commits with changed rows. Absent if unknown, as before release 0.18. */
+  /** The number of the source's commits with changed rows. Absent if unknown. */
   readonly commitCount?: number;
   /** The times of the first and the last of them, on the source's clock. */
   readonly firstAtMs?: number;

@@ -59,6 +59,6 @@ export interface PastQueries {
   findRow(endpointId: string, lookup: RowLookup, signal: AbortSignal): Promise<RowResult>;
   /** Evaluates an SQL expression, or a query of one value, with the privileges of the project's owner. */
   testCondition(endpointId: string, database: string, sql: string, signal: AbortSignal): Promise<ConditionResult>;
-  /** Reads the last log of a logically followed database. Needs cluster version 19. */
+  /** Reads the last log of a logically followed database. The previous release lacks this method. */
   appliedCommits(endpointId: string, database: string): Promise<AppliedCommits | undefined>;
 }

@@ -24,15 +24,14 @@ export interface PlatformConfinement extends ConfinementStatus {
   readonly agents?: string[];
 }
 
-/** Combines the statuses of a cluster's agents. An agent of an earlier release reports none. */
+/** Combines the statuses of a cluster's agents. */
 export function lowestConfinement(
-  agents: readonly { readonly name: string; readonly status: ConfinementStatus | undefined }[],
+  agents: readonly { readonly name: string; readonly status: ConfinementStatus }[],
 ): PlatformConfinement | undefined {
-  const unreported: ConfinementStatus = { level: 'none', reason: 'the agent runs a release without confinement' };
   for (const level of CONFINEMENT_LEVELS) {
-    const lowest = agents.filter(({ status = unreported }) => status.level === level);
+    const lowest = agents.filter(({ status }) => status.level === level);
     if (lowest.length === 0) continue;
-    const reason = [...new Set(lowest.flatMap(({ status = unreported }) => status.reason ?? []))].join('; ');
+    const reason = [...new Set(lowest.flatMap(({ status }) => status.reason ?? []))].join('; ');
     return { level, ...(reason !== '' && { reason }), agents: lowest.map(({ name }) => name) };
   }
   return undefined;

@@ -1,13 +1,11 @@
 /** Describes followed branches for commands. Names and errors come from the source, so they are escaped. */
 import type { Follow, Leftover } from '../../api/v2/follow/follows.ts';
 import { describeWatch } from '../../api/v2/follow/late-writes.ts';
-import { unlessNotFound } from '../../base/cli-error.ts';
 import { formatBytes, formatDuration } from '../../base/format.ts';
 import type { PlatformClient } from './platform.ts';
 
-/** Lists the followed branches. Returns an empty list if the platform is of a release without following. */
 export async function listFollows(api: PlatformClient): Promise<readonly Follow[]> {
-  return (await api.request('GET /follows').catch(unlessNotFound))?.follows ?? [];
+  return (await api.request('GET /follows')).follows;
 }
 
 /** Returns one line such as `following, 12 ms behind; the source keeps 56 B of WAL`. */

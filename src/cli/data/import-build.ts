@@ -26,7 +26,7 @@ export async function chooseImportBuild(
   pgVersion: number | undefined,
 ): Promise<{ pgBuild?: string; notes: string[] }> {
   if (source.ask === undefined || pgVersion === undefined) return { notes: [] };
-  // A platform of an earlier release lacks the route.
+  // Without the list, the import uses the default build.
   const listed = await api
     .request('GET /builds', { query: { pg_version: pgVersion, extensions: true } })
     .catch(() => undefined);

@@ -30,7 +30,7 @@ export async function callSignIn<Path extends SignInPath>(
   });
   if (status === 404 || contentType?.startsWith('application/json') !== true) {
     const problem = `${origin} has no Strata sign-in (HTTP ${status})`;
-    throw new CliError(`${problem}: check the address, and that it runs 0.5.0 or later`, 1, { code: 'NOT_RUNNING' });
+    throw new CliError(`${problem}: check the address`, 1, { code: 'NOT_RUNNING' });
   }
   const answer = JSON.parse(text) as SignInResponse<Path> & ErrorResponse;
   if (status === 200) return answer;

@@ -40,17 +40,13 @@ export interface AgentReport {
   readonly exits: Readonly<Record<string, string>>;
   readonly memory: HostMemory;
   readonly isDiskFull: boolean;
-  /** Absent if there are none, and in the reports of earlier releases. */
+  /** Absent if there are none. */
   readonly stoppedBranches?: readonly StoppedBranch[];
   readonly sizeRefusal?: string | undefined;
-  /** Releases before 0.10.0 do not report their extension packages. */
-  readonly packages?: readonly InstalledPackage[];
-  /** Absent before cluster version 17. */
-  readonly builds?: readonly ReportedBuild[];
-  /** Absent in the reports of releases that do not confine their computes. */
-  readonly confinement?: ConfinementStatus;
-  /** Absent before cluster version 17. */
-  readonly usedExtensions?: readonly UsedExtensions[];
+  readonly packages: readonly InstalledPackage[];
+  readonly builds: readonly ReportedBuild[];
+  readonly confinement: ConfinementStatus;
+  readonly usedExtensions: readonly UsedExtensions[];
 }
 
 /**
@@ -63,7 +59,7 @@ export interface Changed<Result> {
   /** The host's memory usage after the compute was started or stopped. */
   readonly memory: HostMemory;
   /** Those of a compute that was stopped, which no report may have had. */
-  readonly usedExtensions?: readonly UsedExtensions[];
+  readonly usedExtensions: readonly UsedExtensions[];
 }
 
 export interface AgentServiceOptions {

@@ -29,7 +29,7 @@ export class ExtensionPlacement {
     this.#metadata = metadata;
   }
 
-  record(uses: readonly UsedExtensions[] = []): void {
+  record(uses: readonly UsedExtensions[]): void {
     for (const use of uses) {
       const known = this.#filesOf(use);
       if (known.length < FILES_MAX && use.files.some((file) => !known.includes(file)))

@@ -10,7 +10,6 @@ import type { HostCaches } from '../../api/settings/host-resources.ts';
 import { isLibrarySetting, NO_LIBRARY } from '../../api/settings/library-settings.ts';
 import type { PgBuildName } from '../../api/settings/pg-builds.ts';
 import type { ComputeShards } from '../../api/shards/service.ts';
-import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { allow } from '../../base/net/rpc.ts';
 import { within } from '../../base/time-limit.ts';
@@ -22,8 +21,6 @@ import { combinedMemory } from './placement.ts';
 import { remoteMasker } from './remote-masker.ts';
 import { type MergerService, remoteMerger } from './remote-merger.ts';
 
-/** The first cluster version whose agents support the `inventory` call, which returns a `ClusterInventory`. */
-const INVENTORY_VERSION = 4;
 const ALLOW_WAIT_MS = 2_000;
 const BUILDS_WAIT_MS = 5_000;
 
@@ -78,7 +75,6 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
     // across hosts.
     computeOf: () => undefined,
     configure: async (id, settings) => (await optional(id)?.configure(id, settings)) ?? false,
-    // An agent of an earlier release lacks this method.
     tunedSettings: async (id) =>
       optional(id)
         ?.tunedSettings(id)
@@ -87,7 +83,7 @@ function remoteComputes({ link, table, log }: RemoteAgentOptions): ComputeLifecy
     setProduction: async (id, isProduction) => optional(id)?.setProduction(id, isProduction),
     refuseWrites: async (id, refusal) => optional(id)?.refuseWrites(id, refusal),
     localBytes: async (id) => required(id).localBytes(id),
-    // An agent of an earlier release lacks this method. Its compute is suspended all the same.
+    // If the call fails, the compute is suspended all the same.
     prepareEviction: async (id) =>
       optional(id)
         ?.prepareEviction(id)
@@ -132,11 +128,7 @@ function remoteAdmin({ link, table }: RemoteAgentOptions): ComputeAdmin {
     applyCatalog: async (id, catalog) => at(id).applyCatalog(id, catalog),
     changeCatalog: async (id, change) => at(id).changeCatalog(id, change),
     catalog: async (id) => at(id).catalog(id),
-    inventory: async (id) => {
-      const { name, session } = requireAgent(table, id);
-      if (session === undefined || session.versions.newest >= INVENTORY_VERSION) return at(id).inventory(id);
-      throw new StrataError('conflict', `${name} runs a release without fast-forwards: finish the upgrade first`);
-    },
+    inventory: async (id) => at(id).inventory(id),
     upgradeInventory: async (id) => at(id).upgradeInventory(id),
     finishUpgrade: async (id, fromPgVersion, extensions) => at(id).finishUpgrade(id, fromPgVersion, extensions),
     analyzeMissing: async (id) => at(id).analyzeMissing(id),

@@ -25,10 +25,7 @@ import type { StoredObject, StoredObjects } from './stored-objects.ts';
  * never change it.
  */
 export const KEYS: StoredObject = { kind: 'Secret', suffix: 'cluster-keys' };
-/**
- * A second Secret with the cluster's keys. It is the only one that release 0.4.0 reads and writes. Applying the Helm
- * chart can erase its data.
- */
+/** A second Secret with the cluster's keys, which restores a deleted `KEYS`. Applying the Helm chart can erase it. */
 export const KEYS_COPY: StoredObject = { kind: 'Secret', suffix: 'keys', isInChart: true };
 /** The ConfigMap that publishes the cluster's root certificates to the other pods and to clients. */
 export const TRUST: StoredObject = { kind: 'ConfigMap', suffix: 'trust', isInChart: true };
@@ -100,7 +97,7 @@ export function readTrust(dataDir: string): Record<string, string> {
 
 /**
  * Raises the metadata commit count in `dataDir` to the count that is stored in Kubernetes, if that is higher. `copy` is
- * the Secret KEYS_COPY, in which release 0.4.0 stored the count together with the keys.
+ * the Secret KEYS_COPY, in which earlier releases stored the count together with the keys.
  */
 export async function loadCommitCount(
   objects: StoredObjects,

@@ -36,7 +36,7 @@ export const HEARTBEAT_MS = 1_000;
 export const MISSED_HEARTBEATS_MAX = tunable('MISSED_HEARTBEATS', 5);
 export const SAFEKEEPER_COUNT = 3;
 
-/** Applies to a node that has not had orders from release 0.10 or later. */
+/** Applies until a node's stored orders have `access`. */
 export const DEFAULT_STORE_ACCESS: StoreAccess = { ownerEpoch: 0, uploadIntervalMs: DEFAULT_UPLOAD_INTERVAL_MS };
 
 export interface EnrollRequest extends ServiceAddress {
@@ -79,7 +79,7 @@ export interface ClusterObjectStore {
    * (orchestration/storage/object-store.ts).
    */
   readonly id: string;
-  /** Added by the leading control plane, unless it runs a release before 0.10. */
+  /** Added by the leading control plane. A node file can lack it until the node's next orders. */
   readonly access?: StoreAccess;
 }
 

@@ -17,7 +17,7 @@ import type { ClusterPageservers } from './cluster-pageservers.ts';
  * import the resulting data directory only from its own disk.
  */
 export interface TemplateService {
-  /** Returns `pgBuild` if the host has it, or else the build that `create` would use. Since cluster version 17. */
+  /** Returns `pgBuild` if the host has it, or else the build that `create` would use. */
   usableBuild(pgVersion: number, pgBuild: string): Promise<string>;
   create(
     pgVersion: number,

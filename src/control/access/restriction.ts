@@ -116,7 +116,7 @@ function originalOf(metadata: Metadata, branch: BranchRow): BranchRow | undefine
   const id = restoredIdOf(metadata, branch.id) ?? branch.copy_of;
   if (id !== null) return branchOrSuccessor(metadata, id);
   if (branch.restore_status !== 'restored') return undefined;
-  // The branch was restored from a snapshot by a release before 0.5.0, which did not set `copy_of`. Use the snapshot as
+  // The branch was restored from a snapshot by an earlier release, which did not set `copy_of`. Use the snapshot as
   // its original or, if that is gone, the branch that the restore was to replace.
   const snapshot = metadata.get(heldBy('snapshot', branch.restored_from));
   return snapshot ?? metadata.byId('branches', branch.restored_as);

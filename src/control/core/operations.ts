@@ -80,8 +80,8 @@ export class Operations implements JobRunner {
 
   /** Like `begin`, for a job that writes no metadata beforehand. */
   beginAlone(kind: JobKind, refs: JobRefs): string {
-    // An earlier release recovers this action by only marking it as failed. Under `create_branch`, it would create the
-    // branch again, and remove it after an error.
+    // A release that does not know the kind recovers this action by only marking it as failed. Under `create_branch`,
+    // it would create the branch again, and remove it after an error.
     return this.#insert(kind, 'apply_schema_from_branch', refs, 'running');
   }
 

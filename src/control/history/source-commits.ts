@@ -11,7 +11,7 @@ import { isMixed, stateAt } from './resolve-commits.ts';
 
 const ZONED_TIME = /(\d{4}-\d\d-\d\d) (\d\d:\d\d:\d\d)(\.\d+)?([+-])(\d\d(?::\d\d){0,2})/g;
 
-/** Returns undefined unless the entry is mixed and has a log. Releases before 0.20.0 wrote none. */
+/** Returns undefined unless the entry is mixed and has a log. */
 export async function readApplied(
   { context, pastBranches }: DiffParts,
   keeper: BranchRow,

@@ -6,7 +6,7 @@
  *   shard          The timeline ID of the home shard.
  *   merge_base     null. Several merges can share a base.
  *   schema_source  The ID of the schema-only branch that is being copied from it.
- *   temporary      A `Purpose`, or null if a release before 0.9.0 created it.
+ *   temporary      A `Purpose`, or null if it is unknown.
  *   unknown        The stored values that could not be interpreted (migrations/kept-for.ts).
  *
  * `deleted_at` only hides an internal branch. A cleanup must select the kind that it removes by name, so that it keeps

@@ -30,7 +30,7 @@ export interface BranchTimeline {
    * metadata would list changes that the backup lacks.
    */
   readonly recordedLsn: number;
-  /** This and `jobMark` are undefined in the copy of a cluster that runs a release before 0.20.0. */
+  /** This and `jobMark` are undefined in the copy of a cluster that runs the previous release. */
   readonly branchId?: string | undefined;
   /**
    * Changes before the timeline gets data that is safe only with its record in the metadata: a merge, a masked refresh,

@@ -511,7 +511,7 @@ interface OperationsTable {
   /** The display name of the operation's branch when the operation began. Null in operations of earlier releases. */
   readonly branch_label: string | null;
   readonly endpoint_id: string | null;
-  /** Null in operations of releases before 0.9.0. */
+  /** Null in operations of earlier releases. */
   readonly kind: JobKind | null;
   /** Selects the recovery in a release that does not know the kind. */
   readonly action: OperationAction;
@@ -554,7 +554,7 @@ interface FollowsTable {
   readonly stopped_at: number | null;
   /** When `leftover_slots` took over the replication slot. Without a row there, the slot is dropped. */
   readonly released_at: number | null;
-  /** When the source failed over. Only releases before 0.8.0 use it; `leftover_slots` has replaced it. */
+  /** Unused, because `leftover_slots` records a failover of the source. */
   readonly failed_over_at: number | null;
   /**
    * When the timeline stopped being a followed one: at a cutover, at `follow stop`, or when a new copy of the source

@@ -127,7 +127,7 @@ export async function rejectObstacles(
 async function rejectedSettings(
   computeAdmin: ComputeAdmin,
   { from, to, fromBuild, toBuild, isStranded }: Upgrade,
-  { settings = [] }: UpgradeInventory,
+  { settings }: UpgradeInventory,
 ): Promise<string[]> {
   const rejected: string[] = [];
   for (const { name, value, holders } of settings) {
@@ -198,13 +198,13 @@ export function roleWarningsOf({ from, to }: Upgrade, inventory: UpgradeInventor
   if (from >= 16 || from === to) return [];
   return [
     ...naming(
-      inventory.membersOfOwners ?? [],
+      inventory.membersOfOwners,
       (names) =>
         `an owner can no longer alter, drop or revoke the roles that are its members (${names}); ` +
         'to keep control of them, revoke these memberships before the upgrade',
     ),
     ...naming(
-      inventory.otherRoleManagers ?? [],
+      inventory.otherRoleManagers,
       (names) =>
         `roles that are not project owners (${names}) can no longer revoke existing memberships, ` +
         'and need ADMIN on each role that they manage; an owner can revoke the memberships and grant ADMIN',

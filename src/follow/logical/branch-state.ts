@@ -62,7 +62,7 @@ export interface Summary {
   /** The keys of the branch's schema objects, in dependency order. */
   readonly order: readonly string[];
   readonly sequences: readonly FollowedSequence[];
-  /** By qualified name. Absent before release 0.16.0. */
+  /** By qualified name. Absent in the state of an earlier release. */
   readonly configuration?: Readonly<Record<string, CopiedConfiguration>>;
   readonly activity: Activity;
   /** `ObjectsVersion.text`, and a snapshot whose writes to large objects the branch has, unless that is empty. */

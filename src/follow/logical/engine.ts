@@ -246,7 +246,7 @@ export class LogicalEngine implements Following {
     const staged = await staging.recover();
     // Finish these copies before any batch, which would make their ranges useless.
     if (staged.length > 0) this.distrust(staged);
-    // Before release 0.9, a branch had neither deviations nor disabled triggers, and some columns in another order.
+    // A branch without recorded deviations also lacks disabled triggers, and has some columns in another order.
     if (state.summary.phase === 'following' && state.summary.deviations === undefined)
       this.#request({ replaced: await findMisordered(target, state.objects()) });
     spool.follow(Promise.resolve([...staged, ...state.objects().flatMap(({ table }) => table ?? [])]));

@@ -20,8 +20,8 @@ const INSUFFICIENT_PRIVILEGE = '42501';
 const FOREIGN_KEY_VIOLATION = '23503';
 const UNDEFINED_TABLE = '42P01';
 /**
- * Comments, and the privileges that release 0.7 stored as objects. A failure to create or remove one of them does not
- * mean that the schema plan is wrong.
+ * Comments, and the privileges that earlier releases stored as objects. A failure to create or remove one of them does
+ * not mean that the schema plan is wrong.
  */
 const ANNOTATIONS = ['COMMENT', 'ACL', 'DEFAULT ACL'];
 const OWNED_BY = /^ALTER SEQUENCE ((?:"[^"]*"|[^" ])+) OWNED BY ([^]*?)\.(?:(?:"[^"]*")+|\w+);\s*$/;

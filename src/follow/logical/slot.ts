@@ -36,7 +36,7 @@ export async function createSlot(replication: Client, name: string): Promise<Lsn
   return parseLsn(slot!.consistent_point);
 }
 
-/** Adds the flag FAILOVER to a slot that a release before 0.8.0 has created. Only an unused slot can be altered. */
+/** Adds the flag FAILOVER to a slot that was created without it. Only an unused slot can be altered. */
 export async function enableFailover(replication: Client, name: string): Promise<void> {
   const lacking = `SELECT FROM pg_replication_slots s WHERE slot_name = ${literal(name)} AND NOT active
     AND to_jsonb(s) @> '{"failover": false, "invalidation_reason": null}' AND NOT pg_is_in_recovery()`;

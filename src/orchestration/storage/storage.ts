@@ -220,7 +220,7 @@ export class StorageAdmin implements Storage {
     return async (): Promise<number> => {
       const { known } = await this.#positions(tenantId, timelineId);
       const stored = known.flatMap(({ upload }) => upload?.storedLsn ?? []);
-      // Safekeepers of an earlier release do not upload continuously, so there is nothing to wait for.
+      // If no safekeeper uploads continuously, there is nothing to wait for.
       return known.length > 0 && stored.length === 0 ? 0 : Math.max(0, endLsn - Math.max(0, ...stored));
     };
   }

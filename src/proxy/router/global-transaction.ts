@@ -228,8 +228,8 @@ export class GlobalTransaction {
   }
 
   /**
-   * Returns the reference tables whose checksums differ between shards. Skips shards that have not been upgraded from
-   * the previous Strata release, because their SQL functions return no checksums.
+   * Returns the reference tables whose checksums differ between shards. Skips shards whose SQL functions are of a
+   * revision that returns no checksums.
    */
   async #differingReferences(): Promise<string[]> {
     if (this.others.length === 0) return [];

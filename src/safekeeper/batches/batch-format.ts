@@ -45,7 +45,7 @@ export interface Completeness {
   readonly completeAtMs: number;
   /** By timeline ID, the earlier times of the timelines for which that does not hold. */
   readonly behind: Readonly<Record<string, number>>;
-  /** Relates those times, which are on the writer's clock, to commit timestamps. Only in a cluster, since 0.20.0. */
+  /** Relates those times, which are on the writer's clock, to commit timestamps. Optional, and only in a cluster. */
   readonly clocks?: {
     readonly nodeId: number;
     /** By timeline ID, how far the clock of a recent primary is ahead of the writer's. */

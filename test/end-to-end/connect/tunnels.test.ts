@@ -196,7 +196,7 @@ function testTunnels(build: PostgresBuild): void {
     });
   }
 
-  test("a proxy that offers no pre-shared key, as release 0.6.0 does, gets the agent's certificate", async () => {
+  test("a proxy that offers no pre-shared key gets the agent's certificate", async () => {
     const { socket, ticket } = await dial();
     const tunnel = connectTls({ socket, ca: identity.roots, servername: certifiedName('agent', AGENT) });
     assert.equal(await responseTo(tunnel.on('error', assert.ifError), ticket, STARTUP), AUTHENTICATION_REQUEST);

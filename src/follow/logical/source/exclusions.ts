@@ -62,7 +62,7 @@ export async function bind(client: Client, given: FollowExclusions, system: stri
 }
 
 /**
- * Binds exclusions that have had only names, as before release 0.20.0. A table that a complete branch lacks, although
+ * Binds exclusions that were stored with only their names. A table that a complete branch lacks, although
  * it is older than one of the branch's copies, was excluded under another name.
  */
 export async function bindFirst(

@@ -12,7 +12,7 @@ const FORM = ['encoding', 'provider', 'collate', 'ctype', 'locale', 'icuRules'] 
 /** The key under which the state table has the notes on the database. */
 export const DATABASE_NOTES = 'database';
 
-/** Release 0.7 also stored notes on settings, which are now compared at each start. */
+/** Stored notes on settings are obsolete, because each start compares the settings. */
 export function readDatabaseNotes(json: string): string[] {
   return (JSON.parse(json) as string[]).filter((note) => !note.startsWith("could not copy the database's setting"));
 }

@@ -135,7 +135,7 @@ export class LockRelay implements LinkRelay {
     for (const link of request.end === 0 ? [home] : await transaction.joinOthers(from, request.end)) {
       await this.#beginBlocks(link, request.depth);
       if (request.kind === 'advisory') return this.#callAtHome(request);
-      // During a rolling upgrade, a shard of the earlier release cannot take the lock.
+      // A shard whose SQL functions are of an earlier revision cannot take the lock.
       if ((await haveRevision([link], LOCKS_REVISION)) && !(await call<boolean>(link, 'lock', request))) return false;
     }
     return true;

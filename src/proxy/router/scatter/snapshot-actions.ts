@@ -1,7 +1,4 @@
-/**
- * The router's requests to compute/shim/sessions/shard-snapshot.c, which describes them. A shard that still runs an
- * earlier release ignores them.
- */
+/** The router's requests to compute/shim/sessions/shard-snapshot.c, which describes them. */
 import { encodeForShim, REPORT } from '../../pool/session/channel.ts';
 import type { Link } from '../link.ts';
 import { type OwnStatement, ownStatement } from '../own-statements.ts';

@@ -189,7 +189,7 @@ async function isRepeatable(link: Link): Promise<boolean> {
   return (await levelAt(link)) !== READ_COMMITTED;
 }
 
-/** Counts the changes of reference tables and of the schema in a shard's snapshot. Earlier releases do not tell. */
+/** Counts the changes of reference tables and of the schema in a shard's snapshot. Older SQL functions omit it. */
 async function turnAt(link: Link, options?: { readonly ifRead: true }): Promise<number | undefined> {
   const turn = await call<unknown>(link, 'schema', { only: 'turn', ...options });
   return typeof turn === 'number' ? turn : undefined;
