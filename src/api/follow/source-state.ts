@@ -35,6 +35,14 @@ export interface Deviation {
   readonly endLsn?: Lsn;
 }
 
+/** The deviations of large objects. Records and engines identify a deviation by its message, so never reword one. */
+export const LARGE_OBJECT_DEVIATIONS = {
+  unwatched:
+    'the large objects are too many or too large to compare for each commit, so one that is overwritten in place, or ' +
+    'deleted during its copy, can be from another moment than the tables',
+  overtaken: 'large objects changed while they were copied, so they can be newer than the tables',
+};
+
 export interface RecordedSource extends SourceState {
   /** For the logical method, an epoch of transaction IDs that the source has not reached. */
   readonly xidEpochMin?: number;

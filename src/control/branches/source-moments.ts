@@ -1,6 +1,7 @@
 /** Keeps a copy from beginning where a followed branch was not one moment of its source (follow/deviations.ts). */
 import type { Risk } from '../../api/access/risks.ts';
 import type { BranchPoint } from '../../api/control.ts';
+import { LARGE_OBJECT_DEVIATIONS } from '../../api/follow/source-state.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import { requireAccepted } from '../core/consent.ts';
 import type { ControlContext } from '../core/context.ts';
@@ -32,7 +33,7 @@ export function requireOneMoment(context: ControlContext, point: { branch: Branc
 /** Like `requireOneMoment`, for a masked copy that keeps large objects. It computes materialized views itself. */
 export function largeObjectRisks(context: ControlContext, name: string, { timelineId, lsn }: BranchPoint): Risk[] {
   return deviationsAt(context, timelineId, lsn)
-    .filter(({ message }) => /^(the )?large objects /.test(message))
+    .filter(({ message }) => Object.values(LARGE_OBJECT_DEVIATIONS).includes(message))
     .map(({ message }) => ({
       name: 'accept_mixed_moments',
       subject: message,

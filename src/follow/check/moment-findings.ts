@@ -1,6 +1,7 @@
 /** Predicts which data of a logical copy can be from another moment than its tables. */
 import type { FollowExclusions, FollowFinding, SourceConnection } from '../../api/follow/follower.ts';
-import { type ObjectsVersion, UNWATCHED, WATCH_METHOD } from '../logical/copy/large-object-watch.ts';
+import { LARGE_OBJECT_DEVIATIONS } from '../../api/follow/source-state.ts';
+import { type ObjectsVersion, WATCH_METHOD } from '../logical/copy/large-object-watch.ts';
 import { listed } from '../logical/source/catalog.ts';
 import { withScope } from '../logical/source/scope.ts';
 import { readCatalogs } from '../source/connect.ts';
@@ -33,6 +34,7 @@ function* findingsOf({ method, readable, unreadable }: Facts): Generator<FollowF
     const fix =
       'for up to 64 MB, let the role read pg_largeobject, as pg_read_all_data does from Postgres 14 on; ' +
       'otherwise use the physical method. A cutover is exact';
-    yield { kind: 'warning', message: `${UNWATCHED}; each is read under one snapshot, however large it is`, fix };
+    const message = `${LARGE_OBJECT_DEVIATIONS.unwatched}; each is read under one snapshot, however large it is`;
+    yield { kind: 'warning', message, fix };
   }
 }

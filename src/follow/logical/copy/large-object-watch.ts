@@ -9,9 +9,6 @@ import { ask } from '../source/sessions.ts';
 
 export const CHUNK_BYTES = 512 * 1024;
 export const READABLE = `FROM pg_largeobject_metadata WHERE ${IS_READABLE_OBJECT}`;
-export const UNWATCHED =
-  'the large objects are too many or too large to compare for each commit, so one that is overwritten in place, or ' +
-  'deleted during its copy, can be from another moment than the tables';
 
 const [PAGES_BYTES_MAX, CONTENTS_BYTES_MAX, CONTENTS_COUNT_MAX] = [64 * 1024 ** 2, 4 * 1024 ** 2, 1_000];
 /** An aggregate on pg_largeobject_metadata for `ObjectsVersion.method`. */

@@ -1,5 +1,6 @@
 /** Compares and copies the large objects that the source's role can read, with their OIDs. The stream lacks them. */
 import type { Client } from 'pg';
+import { LARGE_OBJECT_DEVIATIONS } from '../../../api/follow/source-state.ts';
 import { THIS_DATABASE } from '../../../pg-tools/privileges/catalog.ts';
 import type { Parts } from '../parts.ts';
 import { LARGE_OBJECTS } from '../source/probe.ts';
@@ -11,7 +12,6 @@ import {
   type ObjectsVersion,
   READABLE,
   readObjectsVersion,
-  UNWATCHED,
   writtenSince,
 } from './large-object-watch.ts';
 import { Portion } from '../../../pg-tools/table-ranges.ts';
@@ -22,7 +22,6 @@ const [INV_WRITE, INV_READ, SEEK_END] = [0x20000, 0x40000, 2];
 const HEAD_BYTES = 64 * 1024;
 /** The limits for reading from a synchronization's own snapshot. Comparing may take half of the time. */
 const [SNAPSHOT_MS_MAX, SNAPSHOT_BYTES_MAX] = [2_000, 64 * 1024 * 1024];
-const OVERTAKEN = 'large objects changed while they were copied, so they can be newer than the tables';
 
 const PUT = 'SELECT lo_put($1, $2, $3)';
 /** `lo_unlink` would hold a lock for each object until the commit, and Postgres has room for a few thousand. */
@@ -81,18 +80,18 @@ export class LargeObjectCopies {
     await this.#readContents(snapshot, deadlineMs);
   }
 
-  /** Returns a note if the objects may not be those of the snapshot. `largeObjectRisks` knows it by its first words. */
+  /** Returns a note if the objects may not be those of the snapshot. */
   async write(): Promise<string[]> {
     const [{ state, probe }, { method, text, visibility }] = [this.#parts, this.#version];
     const isLate = this.#uncompared.length > 0 || [...this.#changed.values()].includes(undefined);
     await this.#writeContents();
     if (method === 'unwatched') {
       state.summarize({ largeObjects: text, largeObjectsSeen: '' });
-      return [UNWATCHED];
+      return [LARGE_OBJECT_DEVIATIONS.unwatched];
     }
     const isOvertaken = isLate && (await readObjectsVersion(probe.client)).text !== text;
     state.summarize({ largeObjects: isOvertaken ? '' : text, largeObjectsSeen: visibility });
-    return isOvertaken ? [OVERTAKEN] : [];
+    return isOvertaken ? [LARGE_OBJECT_DEVIATIONS.overtaken] : [];
   }
 
   /** Each object comes from one snapshot. An unread one that the source has deleted meanwhile stays empty. */
