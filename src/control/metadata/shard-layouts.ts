@@ -32,7 +32,7 @@ export interface Layout {
   readonly commitUs?: number | undefined;
   /**
    * The heads of the shards at the switch, or the branch points of a copy. No earlier layout applies beyond these LSNs.
-   * Undefined if a release before 0.20.0 has stored the layout.
+   * Undefined if an earlier release has stored the layout.
    */
   readonly switchLsns?: ShardLsns | undefined;
   /**
