@@ -122,6 +122,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
   cluster: ['.', 'host', 'roles', 'kubernetes', 'tools', 'backups', 'agents', 'pageservers', 'safekeepers', 'link'],
   compute: [
     '.',
+    'migrations',
     'rebuild',
     'tuning',
     'relay',

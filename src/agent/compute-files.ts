@@ -16,6 +16,7 @@ import type { DiskMonitor } from '../base/disk/disk-monitor.ts';
 import type { Logger } from '../base/log.ts';
 import type { Bases } from '../compute/pgdata/bases.ts';
 import { CACHE_FILE, listIfExists, putAside, readCacheMark } from '../compute/pgdata/cache.ts';
+import type { HeldUnlogged } from '../compute/wal/held-unlogged.ts';
 import type { OwnWal } from '../compute/wal/own-wal.ts';
 import type { ComputeDirectories } from './computes.ts';
 import type { DiskBudget } from './resources/disk-budget.ts';
@@ -24,6 +25,7 @@ import type { DiskGuard } from './resources/disk-guard.ts';
 export interface LocalComputeFilesOptions {
   readonly directory: ComputeDirectories;
   readonly ownWal: OwnWal;
+  readonly held: HeldUnlogged;
   readonly bases: Bases;
   readonly budget: DiskBudget;
   /** Undefined on a platform for tests, which has no production. */
@@ -64,9 +66,10 @@ export class LocalComputeFiles implements ComputeFiles {
     return this.#options.guard?.stopped ?? [];
   }
 
-  discardWal(timelineId: string): Promise<void> {
+  async discardWal(timelineId: string): Promise<void> {
     this.#options.guard?.forget(timelineId);
-    return this.#options.ownWal.abandon(timelineId);
+    await this.#options.ownWal.abandon(timelineId);
+    await this.#options.held.discard(timelineId);
   }
 
   moveCache(fromEndpointId: string, toEndpointId: string): void {
@@ -87,6 +90,8 @@ export class LocalComputeFiles implements ComputeFiles {
 
   async discardBases(timelineId: string): Promise<void> {
     this.#options.bases.retireWhere(({ point }) => point.timelineId === timelineId);
+    // A suspend may have ended after `discardWal`.
+    await this.#options.held.discard(timelineId);
   }
 
   async retainBases(projectIds: readonly string[]): Promise<void> {
@@ -126,8 +131,15 @@ export class LocalComputeFiles implements ComputeFiles {
   }
 
   async #removeUnusedOf(endpointId: string, ownerOf: (endpointId: string) => FileOwner): Promise<void> {
-    const { directory, ownWal, bases, budget, disk, isInUse, log } = this.#options;
+    const { directory, ownWal, held, bases, budget, disk, isInUse, log } = this.#options;
     const cacheDir = join(directory.computesDir, endpointId);
+    // Deleting or resetting a branch must free a full disk. The rows outlive an endpoint, because its branch can too.
+    for (const timelineId of held.timelinesOf(endpointId)) {
+      const holder = ownerOf(endpointId);
+      if (holder.kind === 'live' ? holder.timelineId !== timelineId : holder.kind === 'deleted')
+        await held.discard(timelineId);
+      if (isInUse(endpointId)) return void this.#unchecked.add(endpointId);
+    }
     const owner = ownerOf(endpointId);
     const names = listIfExists(cacheDir);
     if (owner.kind === 'live' && names.length === 0) return;

@@ -32,13 +32,13 @@ import { Compute } from '../compute/compute.ts';
 import { readDueJobs } from './due-jobs.ts';
 import type { ComputeEnvironment, ComputeOptions } from '../compute/compute-options.ts';
 import { Bases } from '../compute/pgdata/bases.ts';
+import type { HeldUnlogged } from '../compute/wal/held-unlogged.ts';
 import type { OwnWal } from '../compute/wal/own-wal.ts';
 import { makeDirectoryFor } from '../compute/process/installation.ts';
 import { setWriteLimits } from '../compute/process/write-limit.ts';
 import { Questions } from '../compute/admin/platform-requests.ts';
 import { Replica } from '../compute/replica.ts';
 import type { Certificate } from '../base/trust/certificate.ts';
-import { removeEarlierKeys } from '../compute/pgdata/data-directory.ts';
 import { certificateOfCompute } from '../compute/placeholder-certificate.ts';
 import type { Installations } from '../compute/process/installations.ts';
 import { provideLocale } from '../compute/process/provided-locale.ts';
@@ -72,10 +72,11 @@ export interface ComputeStorage extends Pick<ComputeEnvironment, 'safekeepers'> 
 
 export interface LocalComputesOptions {
   readonly directory: ComputeDirectories;
-  readonly environment: Omit<ComputeEnvironment, 'installation' | 'ownWal' | 'access' | 'bases'> & {
+  readonly environment: Omit<ComputeEnvironment, 'installation' | 'ownWal' | 'access' | 'bases' | 'heldUnlogged'> & {
     readonly tokens: TimelineCredentials;
   };
   readonly ownWal: OwnWal;
+  readonly held: HeldUnlogged;
   readonly groups: Cgroups;
   readonly disk: DiskMonitor;
   /** Rejects if the disk has no room for the compute. */
@@ -155,13 +156,13 @@ export class LocalComputes implements ComputeLifecycle {
 
   constructor(options: LocalComputesOptions) {
     this.#options = options;
-    const { environment, ownWal, log } = options;
+    const { environment, ownWal, held, log } = options;
     const { pageserver, safekeepers, tokens, user } = environment;
     this.bases = new Bases({ directory: join(options.directory.computesDir, 'bases'), user, log });
     const seal = async (timelineId: string, signal: AbortSignal): Promise<void> => {
       await ownWal.flushFinalWal(timelineId);
       await tokens.during(timelineId, ({ write: token }) =>
-        sealWal({ pageserver: pageserver.withToken(token), safekeepers, token, log }, timelineId, signal),
+        sealWal({ pageserver: pageserver.withToken(token), safekeepers, token, held, log }, timelineId, signal),
       );
     };
     this.#sealer = new WalSealer(seal, this.#closing.signal, log);
@@ -272,13 +273,13 @@ export class LocalComputes implements ComputeLifecycle {
         allowedExtensions: this.allowedExtensions,
         ...own,
         bases: this.bases,
+        heldUnlogged: this.#options.held,
         pageserver: environment.pageserver.withToken(own.access.read),
         installation: await installations.of(spec.pgVersion, spec.pgBuild),
       },
       signal: this.#closing.signal,
       log: log.child({ endpoint: spec.endpointId }),
     };
-    for (const path of [cacheDir, ...options.lenderDirs]) removeEarlierKeys(path);
     const refreshNodes = sharedRead(() => this.#refreshNodes(spec.endpointId));
     const questions = await Questions.open({
       ...{ socketDir, user: environment.user, log: options.log },
@@ -517,7 +518,10 @@ export class LocalComputes implements ComputeLifecycle {
   async activity(endpointId: string, jobsDatabase?: string): Promise<ActivitySample> {
     const compute = this.require(endpointId);
     const jobs = jobsDatabase ? await readDueJobs(compute, jobsDatabase) : undefined;
-    return { ...(await compute.activity()), ...(jobs && { jobs }) };
+    // A single machine can hold the rows for the next start. In a cluster, that start can be on another host.
+    const isInCluster = this.#options.clusterStorage !== undefined;
+    const hasUnstorableRows = isInCluster && compute instanceof Compute && (await compute.hasUnstorableRows());
+    return { ...(await compute.activity()), ...(jobs && { jobs }), ...(hasUnstorableRows && { hasUnstorableRows }) };
   }
 
   async maintain(endpointId: string, idleSinceMs: number): Promise<boolean> {

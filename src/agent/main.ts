@@ -5,6 +5,8 @@ import type { ComputeSizes } from '../api/settings/compute-sizes.ts';
 import type { Cleanup } from '../base/process/cleanup.ts';
 import { Cgroups } from '../compute/cgroups/cgroups.ts';
 import type { Installations } from '../compute/process/installations.ts';
+import { migrateKeptCaches } from '../compute/migrations/kept-caches.ts';
+import { HeldUnlogged } from '../compute/wal/held-unlogged.ts';
 import { OwnWal } from '../compute/wal/own-wal.ts';
 import { LocalComputeAdmin } from './compute-admin.ts';
 import { LocalComputeFiles } from './compute-files.ts';
@@ -18,7 +20,7 @@ import { DiskBudget } from './resources/disk-budget.ts';
 import { DiskGuard, walCopiesOf } from './resources/disk-guard.ts';
 import { LocalComputeShards } from './shards/compute-shards.ts';
 
-export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal' | 'groups' | 'admit'> {
+export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal' | 'held' | 'groups' | 'admit'> {
   /** The directory for files that must survive a restart. */
   readonly dataDirectory: string;
   readonly isInPod?: boolean;
@@ -49,18 +51,26 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
   // Stopped computes may have WAL on their disks that no safekeeper has. Send that WAL to the safekeepers now. If the
   // disk is full, the safekeepers cannot accept it, so each branch's WAL is sent only when its head is first needed.
   if (disk.level !== 'exhausted') await ownWal.flushAllFinalWal();
+  const { computesDir } = directory;
+  const held = new HeldUnlogged(computesDir, log);
+  await migrateKeptCaches({ computesDir, held, user: environment.user, log });
   const groups = new Cgroups(directory.runDir, log, config.isInPod);
-  const computes: LocalComputes = new LocalComputes({ ...config, ownWal, groups, admit: (spec) => guard?.admit(spec) });
+  const computes: LocalComputes = new LocalComputes({
+    ...config,
+    ownWal,
+    held,
+    groups,
+    admit: (spec) => guard?.admit(spec),
+  });
   cleanup.add(() => groups.close());
   cleanup.add(() => ownWal.close());
   cleanup.add(() => computes.suspendAll());
-  const { computesDir } = directory;
   const budget = new DiskBudget({ computesDir, limitBytes: config.diskLimitBytes, computes, ownWal, disk, log });
   const isInUse = (endpointId: string): boolean => computes.isInUse(endpointId);
   const guard = environment.isForTests ? undefined : guardDisk(config, computes, budget);
   cleanup.add(() => guard?.close());
   const { bases } = computes;
-  const computeFiles = new LocalComputeFiles({ directory, ownWal, bases, budget, guard, disk, log, isInUse });
+  const computeFiles = new LocalComputeFiles({ directory, ownWal, held, bases, budget, guard, disk, log, isInUse });
   computes.watchFiles((endpointId) => computeFiles.noteChange(endpointId));
   cleanup.add(() => budget.close());
   const workers = mergeWorkers(environment.processors, log);

@@ -132,8 +132,8 @@ export interface ComputeFiles {
   /** Lists the branches whose writes are rejected to keep disk space for production. It is cheap. */
   stoppedBranches(): readonly StoppedBranch[];
   /**
-   * Discards the timeline's commits that are only on a compute's disk and have not reached the safekeepers. Use only if
-   * the timeline's branch is permanently deleted.
+   * Discards the timeline's commits that are only on a compute's disk and have not reached the safekeepers, and its
+   * unlogged rows that no suspend has stored. Use only if the timeline's branch is permanently deleted.
    */
   discardWal(timelineId: string): Promise<void>;
   /**

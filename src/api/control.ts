@@ -520,6 +520,8 @@ export interface ActivitySample {
   readonly lastVisitMs?: number;
   /** Present on request. */
   readonly jobs?: DueJobs;
+  /** Set in a cluster while a suspend could not store the unlogged tables, because storage accepts no WAL. */
+  readonly hasUnstorableRows?: true;
 }
 
 /** When the active jobs of pg_cron are due. */

@@ -22,6 +22,7 @@ import { shardVariable } from './pgdata/shard-fence.ts';
 import { extensionsEnvironment, usesEnvironment } from './admin/extensions.ts';
 import type { PostgresInstallation, UnixUser } from './process/installation.ts';
 import { fileCopyFileOf, writeLimitFileOf } from './process/write-limit.ts';
+import type { HeldUnlogged } from './wal/held-unlogged.ts';
 import type { LeaseFiles } from './wal/lease-files.ts';
 import type { OwnWal } from './wal/own-wal.ts';
 import { questionSocket } from './admin/platform-requests.ts';
@@ -50,6 +51,7 @@ export interface ComputeEnvironment {
   /** The cache limit: local disk space for pages that storage also has. Undefined means unlimited. */
   readonly cacheBytes?: number | undefined;
   readonly bases: Bases;
+  readonly heldUnlogged: HeldUnlogged;
   /**
    * Additional ports on which the platform's services listen. The shim blocks outgoing connections from Postgres
    * sessions to these ports.

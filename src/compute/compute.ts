@@ -15,7 +15,7 @@
  * start, and the compute's own WAL is the only copy of its commits (wal/own-wal.ts).
  *
  * Suspend: a clean shutdown, which counts as clean only once a quorum has the last WAL. The directory becomes the kept
- * cache.
+ * cache. If unlogged relations cannot be stored, they are held for the next start instead (wal/held-unlogged.ts).
  *
  * Failure: the compute ends immediately when Postgres exits or when another compute leads the branch.
  */
@@ -24,7 +24,7 @@ import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
 import { type Client, DatabaseError } from 'pg';
-import { type StartBasebackup, withSavedUnlogged } from '../api/basebackup.ts';
+import { withSavedUnlogged } from '../api/basebackup.ts';
 import type {
   AdoptionReport,
   CatalogChange,
@@ -63,11 +63,10 @@ import {
 import { computeLaunch } from './compute-launch.ts';
 import { RunningLender } from './lending.ts';
 import type { BaseUse } from './pgdata/bases.ts';
-import { discardInstance, keepCache, newInstance, takeCache, type UnloggedState } from './pgdata/cache.ts';
+import { keepCache, newInstance, takeCache } from './pgdata/cache.ts';
 import { checkManifest, PAGE_MAP_FILE, writeManifest } from './pgdata/cache-manifest.ts';
 import {
   createDataDirectory,
-  type InstanceTarget,
   placeCheckpoint,
   refreshDataDirectory,
   renewToken,
@@ -78,15 +77,15 @@ import {
 import { hasXidEpoch, withXidEpoch } from './pgdata/xid-epoch.ts';
 import { reattachBase, writeSharedInstance } from './sharing.ts';
 import { countStart, Stopwatch } from './start-metrics.ts';
-import { dataBytesAt, dataSizeOf, measureData, refreshDataSize } from './data-size.ts';
+import { dataBytesAt, dataSizeOf, refreshDataSize } from './data-size.ts';
 import { EarlierWal, removeEarlierWal } from './wal/earlier-wal.ts';
+import { type HeldRelations, placeHeld } from './wal/held-unlogged.ts';
 import type { LeaseFile } from './wal/lease-files.ts';
 import { LsnLease } from './pgdata/lsn-lease.ts';
 import { grantOwnerPrivileges } from './admin/owner-privileges.ts';
 import { relationBytes } from './pgdata/page-map.ts';
 import { writtenEnd } from './pgdata/page-cleaning.ts';
 import { beginBorrowing, beginStamps, endStamps, sealStamps } from './pgdata/stamps.ts';
-import { moveUnloggedRelations, type UnusableCache } from './pgdata/unlogged-relations.ts';
 import { PostgresProcess, type PostgresProcessOptions } from './process/postgres-process.ts';
 import { appendPaced } from '../proposer/paced-append.ts';
 import { electionLimit, electProposer, type Proposer } from '../proposer/proposer.ts';
@@ -99,7 +98,7 @@ import {
 } from './admin/preload-libraries.ts';
 import { allowReplication } from './admin/replication-privileges.ts';
 import { ADMIN_ROLE, PROPOSER_SLOT } from './process/settings.ts';
-import { readShutdownState, ShutdownEncoder } from './wal/shutdown-state.ts';
+import { readShutdownState, readUnloggedPages, ShutdownEncoder, shutdownLsnOf } from './wal/shutdown-state.ts';
 import type { PageFetch, UnloggedPages } from './wal/unlogged-pages.ts';
 import { clearStaleSocket } from './process/stale-socket.ts';
 import {
@@ -221,8 +220,7 @@ export class Compute extends BaseCompute {
     let stopping: Promise<void> | undefined;
     // Postgres has moved the end of the WAL, so only a clean shutdown keeps the unlogged relations.
     const stop = (): void => {
-      const hasUnlogged = instance?.hasUnlogged === true || instance?.isUnloggedStored === false;
-      if (hasUnlogged && created?.isStopping === false) {
+      if (instance?.hasUnlogged === true && created?.isStopping === false) {
         stopping = created.suspend(FAILED_START_STOP_MS, FAILED_START_STALL_MS).catch((error: unknown) => {
           log.warn({ err: error }, 'could not stop Postgres cleanly after its failed start');
         });
@@ -252,6 +250,7 @@ export class Compute extends BaseCompute {
         ...(options.isFollowed === undefined ? {} : { isFollowed: options.isFollowed }),
       });
       const compute = (created = new Compute(options, instance, wal));
+      await environment.heldUnlogged.discard(spec.timelineId);
       // Open the admin session now to save time, if this start needs it. A compute without clients is started for a
       // diff or merge, which needs that session as soon as all its computes are up.
       const needsCatalog = spec.catalog !== undefined && spec.catalog.isPasswordsOnly === undefined;
@@ -327,6 +326,11 @@ export class Compute extends BaseCompute {
 
   get unacknowledgedLsn(): Lsn | undefined {
     return this.#wal.proposer?.unacknowledgedLsn;
+  }
+
+  /** Resolves to true if there are unlogged relations, and storage is known to accept no WAL. */
+  async hasUnstorableRows(): Promise<boolean> {
+    return this.#wal.proposer?.isBlocked === true && this.localRelations.hasUnlogged();
   }
 
   /** Returns the end of the WAL that Postgres has flushed, whether or not the safekeepers have it. */
@@ -528,7 +532,7 @@ export class Compute extends BaseCompute {
 
   /**
    * Shuts down cleanly. The shutdown becomes unclean if the safekeepers do not accept the last WAL within `timeoutMs`,
-   * or accept none for `stallMs`. No acknowledged commit is lost in either case.
+   * or accept none for `stallMs`. No acknowledged commit and no unlogged row is lost in either case.
    */
   protected override async shutDown(timeoutMs = SUSPEND_TIMEOUT_MS, stallMs = timeoutMs): Promise<void> {
     const { log, cacheDir, environment } = this.options;
@@ -536,7 +540,7 @@ export class Compute extends BaseCompute {
     await this.stopBackgroundWork();
     // Wait for the WAL stream to start. Otherwise, Postgres would exit before its last WAL is sent.
     await within(stallMs, this.#wal.open()).catch(() => {});
-    const stall = this.#killWhenStalled(stallMs);
+    const stall = this.#giveUpWhenStalled(stallMs);
     const isClean = await this.postgres.stop('fast', timeoutMs + this.buffersBytes / CHECKPOINT_BYTES_PER_MS);
     clearInterval(stall);
     // The WAL stream may have broken when Postgres exited. Close it, and send the safekeepers any remaining WAL
@@ -546,17 +550,15 @@ export class Compute extends BaseCompute {
     const { proposer } = this.#wal;
     const endLsn = proposer?.endLsn ?? this.#startLsn;
     const isWhole = isClean && isBrought && proposer?.fenced === false && proposer.commitLsn === endLsn;
+    let saved: SavedState | undefined;
     let isTooLarge = false;
     if (isWhole && (await this.postgres.exited).code === 0) {
       const { fullVersion } = environment.installation;
       const measuring = refreshDataSize(this.options, this.#dataSize, endLsn);
-      const saved = await this.#saveShutdownState(proposer, Math.min(timeoutMs, stallMs));
+      saved = await this.#saveShutdownState(proposer, Math.min(timeoutMs, stallMs));
       const key = { timelineId: this.timelineId, fullVersion, dataSize: await measuring };
       const { cacheBytes } = environment;
-      isTooLarge =
-        cacheBytes !== undefined &&
-        saved?.isUnloggedStored !== false &&
-        relationBytes(join(this.instanceDir, 'data')) > cacheBytes * KEPT_SHARE;
+      isTooLarge = cacheBytes !== undefined && relationBytes(join(this.instanceDir, 'data')) > cacheBytes * KEPT_SHARE;
       try {
         if (saved !== undefined && !isTooLarge) {
           sealStamps(this.pageMap);
@@ -570,6 +572,11 @@ export class Compute extends BaseCompute {
     } else {
       log.warn({ isClean, endLsn: formatLsn(endLsn), commitLsn: formatLsn(this.commitLsn) }, 'suspended uncleanly');
     }
+    if (saved === undefined && proposer?.fenced !== true) {
+      await this.#holdUnlogged().catch((error: unknown) => {
+        log.error({ err: error }, 'could not keep the unlogged tables: they are empty at the next start');
+      });
+    }
     await this.close();
     // Make the pageserver ingest the final WAL now, instead of up to 50 ms later. A wake without a kept cache starts
     // Postgres at the pageserver's latest LSN, and must restart Postgres if that LSN turns out to be outdated.
@@ -580,7 +587,7 @@ export class Compute extends BaseCompute {
   /**
    * Saves state that Postgres does not log, such as statistics, by appending it to the branch's WAL. Returns the
    * branch's new end LSN, at which the data directory can be reused. Returns undefined if the data directory no longer
-   * matches the branch. A failure loses no acknowledged commit.
+   * matches the branch, or has unlogged relations that storage lacks. A failure loses no acknowledged commit.
    */
   async #saveShutdownState(proposer: Proposer, timeoutMs: number): Promise<SavedState | undefined> {
     await ownTurn(); // Several computes may have exited at once, and the steps below are synchronous.
@@ -592,21 +599,21 @@ export class Compute extends BaseCompute {
       const state = await readShutdownState(instanceDir, timelineId, this.#startedAtMs, fullVersion);
       const encoder = new ShutdownEncoder(instanceDir, endLsn);
       const unlogged = state.unlogged?.(this.#isUnloggedStored);
-      const isUnloggedStored = !unlogged || (await this.#saveUnlogged(unlogged, encoder, proposer, timeoutMs));
-      const listAt = (lsn: Lsn) =>
-        unlogged && isUnloggedStored ? [encodeSavedUnlogged(timelineId, lsn, unlogged.saved)] : [];
+      const isStored = !unlogged || (await this.#saveUnlogged(unlogged, encoder, proposer, timeoutMs));
+      const listAt = (lsn: Lsn) => (unlogged && isStored ? [encodeSavedUnlogged(timelineId, lsn, unlogged.saved)] : []);
       const wal = encoder.finish({ ...state, stampsAt: (lsn) => [...listAt(lsn), ...state.stampsAt(lsn)] });
       proposer.append(proposer.endLsn, wal.bytes);
       await proposer.waitCommitted(proposer.endLsn, AbortSignal.timeout(timeoutMs));
+      if (!isStored) return undefined;
       placeCheckpoint(instanceDir, wal.checkpoint, environment.user);
       if (this.spec.hasLogicalReplication) removeEarlierWal(instanceDir);
-      return { endLsn: proposer.endLsn, isUnloggedStored, hasUnlogged: unlogged !== undefined };
+      return { endLsn: proposer.endLsn, hasUnlogged: unlogged !== undefined };
     } catch (error) {
       log.warn(
         { err: error },
         'could not save the shutdown state: free space maps, sequences and statistics keep the values recorded in WAL',
       );
-      return proposer.endLsn === endLsn ? { endLsn, isUnloggedStored: false } : undefined;
+      return undefined;
     }
   }
 
@@ -619,26 +626,54 @@ export class Compute extends BaseCompute {
   ): Promise<boolean> {
     const { log, environment, hasRoomForWal } = this.options;
     const { endLsn } = proposer;
-    const fetch: PageFetch = (fork, block) => environment.pageserver.getPages(this.timelineId, fork, block, 1, endLsn);
+    const fetch: PageFetch = (fork, block) =>
+      within(stallMs, environment.pageserver.getPages(this.timelineId, fork, block, 1, endLsn), 'fetching a page');
     try {
       if (hasRoomForWal?.(unlogged.bytes) === false) throw new StrataError('disk-full', 'the disk is too full');
       for await (const images of unlogged.images(fetch)) await appendPaced(proposer, encoder.pages(images), stallMs);
       return true;
     } catch (error) {
-      log.warn({ err: error }, 'could not store the unlogged tables: only the compute cache has their rows');
+      log.warn({ err: error }, 'could not store the unlogged tables');
       return false;
     }
   }
 
-  #killWhenStalled(stallMs: number): NodeJS.Timeout {
+  /** Does nothing unless Postgres has completed its shutdown checkpoint, which writes the unlogged relations. */
+  async #holdUnlogged(): Promise<void> {
+    const { spec, environment, log } = this.options;
+    const { instanceDir, timelineId } = this;
+    const endLsn = shutdownLsnOf(instanceDir);
+    const pages = endLsn === undefined ? undefined : await readUnloggedPages(instanceDir, this.#isUnloggedStored);
+    if (endLsn === undefined || pages === undefined) return;
+    // A compute's own WAL stays in its directory, and is sent from there.
+    const sentLsn = environment.ownWal === undefined ? Math.min(this.commitLsn, endLsn) : endLsn;
+    const end = { pgVersion: environment.installation.pgVersion, term: this.#wal.proposer?.term ?? 0, sentLsn, endLsn };
+    const { endpointId } = spec;
+    await environment.heldUnlogged.hold({ timelineId, endpointId, instanceDir }, { ...end, ...pages.unstored() });
+    log.warn('the unlogged tables are held on this host until a later suspend can store them');
+  }
+
+  /**
+   * Kills Postgres if the safekeepers accept no WAL. If it has unlogged relations, only ends its WAL stream, so that it
+   * can complete its shutdown checkpoint.
+   */
+  #giveUpWhenStalled(stallMs: number): NodeJS.Timeout {
+    const giveUp = async (): Promise<void> => {
+      const hasUnlogged = await this.localRelations.hasUnlogged().catch(() => false);
+      if (hasUnlogged) await this.#wal.close();
+      else this.postgres.kill();
+    };
     let seenLsn = this.commitLsn;
     let movedAtMs = performance.now();
-    return setInterval(() => {
+    const timer = setInterval(() => {
       const { commitLsn } = this;
       if (commitLsn > seenLsn || commitLsn === this.#wal.proposer?.endLsn) movedAtMs = performance.now();
       seenLsn = commitLsn;
-      if (performance.now() - movedAtMs >= stallMs) this.postgres.kill();
+      if (performance.now() - movedAtMs < stallMs) return;
+      clearInterval(timer);
+      void giveUp();
     }, STALL_CHECK_MS);
+    return timer;
   }
 
   protected override async close(): Promise<void> {
@@ -677,7 +712,10 @@ async function sendFinalWal(
   }
 }
 
-type SavedState = UnloggedState & { readonly endLsn: Lsn };
+interface SavedState {
+  readonly endLsn: Lsn;
+  readonly hasUnlogged: boolean;
+}
 
 /** The branch for which a Postgres is being started. */
 interface BranchToStart {
@@ -695,6 +733,8 @@ interface Election {
   readonly startLsn: Lsn;
   readonly term: number;
   readonly proposer?: Proposer;
+  /** The unlogged relations that the last suspend could not store. */
+  readonly held?: HeldRelations | undefined;
 }
 
 type StoredTimeline = TimelineIdentity & { readonly hasWal: boolean };
@@ -705,12 +745,18 @@ async function electOrDefer(
   lease: LeaseFile | undefined,
   signal: AbortSignal,
 ): Promise<Election> {
-  const { ownWal, mayDeferElection } = options.environment;
+  const { ownWal, mayDeferElection, heldUnlogged } = options.environment;
   const identity = await timeline;
   const isCandidate = ownWal !== undefined && !identity.hasWal && !options.spec.hasLogicalReplication;
   if (isCandidate && (await mayDeferElection?.(identity))) return { startLsn: identity.startLsn, term: 0 };
   const proposer = await elect(options, identity, lease, signal);
-  return { startLsn: proposer.startLsn, term: proposer.term, proposer };
+  try {
+    const held = await heldUnlogged.claim(identity.timelineId, proposer, withElectionLimit(signal));
+    return { startLsn: proposer.endLsn, term: proposer.term, proposer, held };
+  } catch (error) {
+    await proposer.close();
+    throw error;
+  }
 }
 
 /**
@@ -746,9 +792,13 @@ function elect(
   return electProposer({
     ...{ safekeepers, token: access.write, timeline: identity, mayCreate: !identity.hasWal, lease },
     ...(backpressure === undefined ? {} : { backpressure }),
-    signal: AbortSignal.any([signal, electionLimit(ELECTION_TIMEOUT_MS)]),
+    signal: withElectionLimit(signal),
     log,
   });
+}
+
+function withElectionLimit(signal: AbortSignal): AbortSignal {
+  return AbortSignal.any([signal, electionLimit(ELECTION_TIMEOUT_MS)]);
 }
 
 /** A running Postgres that was started from the branch's state at `lsn`. */
@@ -948,7 +998,10 @@ async function prepareDirectory(
   const { installation, user, pageserver } = environment;
   const { token } = environment.access.read;
   const { timelineId } = spec;
-  const kept = takeCache(cacheDir, { timelineId, endLsn: lsn, fullVersion: installation.fullVersion });
+  // Only the election tells whether held unlogged relations still match the branch.
+  const elected = environment.heldUnlogged.has(timelineId) ? await election : undefined;
+  const [startLsn, held] = [elected?.startLsn ?? lsn, elected?.held];
+  const kept = takeCache(cacheDir, { timelineId, endLsn: startLsn, fullVersion: installation.fullVersion });
   const settings = {
     pgVersion: installation.pgVersion,
     socketDir,
@@ -971,15 +1024,14 @@ async function prepareDirectory(
   };
   const leaseAt = (fetchLsn: Lsn): Promise<LsnLease> =>
     LsnLease.take(pageserver, timelineId, fetchLsn, { signal, log: options.log });
-  const checked = kept && {
-    ...kept,
-    postgres: hold(kept.instanceDir),
-    condition: await checkManifest(kept.instanceDir, kept.manifestCrc),
-  };
-  if (checked?.condition.kind === 'intact' && hasXidEpoch(checked.instanceDir, spec.xidEpochMin)) {
-    const { endLsn, instanceDir, postgres, hasUnlogged = false, isUnloggedStored = false } = checked;
-    // A cache of an earlier release has no size.
-    const dataSize = checked.dataSize ?? (await measureData(options));
+  const checked = kept &&
+    !held && {
+      ...kept,
+      postgres: hold(kept.instanceDir),
+      condition: await checkManifest(kept.instanceDir, kept.manifestCrc),
+    };
+  if (checked && checked.condition.kind === 'intact' && hasXidEpoch(checked.instanceDir, spec.xidEpochMin)) {
+    const { endLsn, instanceDir, postgres, dataSize, hasUnlogged = false } = checked;
     const pgSettings = tune(dataBytesAt(dataSize, endLsn));
     const map = refreshDataDirectory(
       { ...common, pgSettings, certificate: await options.certificate, instanceDir },
@@ -989,30 +1041,25 @@ async function prepareDirectory(
       const mayHave = mayHaveSubscriptionsIn(join(instanceDir, 'data'));
       const lease = yieldToOthers().then(() => leaseAt(map.startLsn));
       const base = reattachBase(options, map);
-      const contents = { dataSize, hasUnlogged, isUnloggedStored, mayHaveSubscriptions: mayHave };
+      const contents = { dataSize, hasUnlogged, isUnloggedStored: true, mayHaveSubscriptions: mayHave };
       return { lsn: endLsn, instanceDir, isKept: true, lease, base, postgres, ...contents };
     }
   }
-  if (checked?.condition.kind === 'corrupt') {
+  if (checked && checked.condition.kind === 'corrupt') {
     const paths = checked.condition.paths.slice(0, LOGGED_PATHS_MAX);
     options.log.warn({ paths }, 'the kept compute cache is corrupt, and was rebuilt: check the disk');
   }
-  // An earlier release's cache holds the only copy of the unlogged relations. They can be moved to the new data
-  // directory now, but only if the cache ends at the branch's end LSN. Wait for the proposer's election, which
-  // determines that LSN.
-  const unusable = checked?.isUnloggedStored === undefined ? checked : undefined;
-  const startLsn = unusable === undefined ? lsn : (await election).startLsn;
-  const replaced = unusable?.endLsn === startLsn ? unusable : undefined;
   const fetching = pageserver.startBasebackup(timelineId, startLsn, BASEBACKUP_TIMEOUT_MS, signal);
   fetching.catch(() => {}); // Prevent an unhandled rejection. The basebackup is awaited below.
   await ownTurn(); // Yield, so that the basebackup request is sent before the synchronous steps below.
   signal.throwIfAborted();
-  const instanceDir = newInstance(cacheDir, replaced?.instanceDir);
+  const instanceDir = newInstance(cacheDir);
   const postgres = hold(instanceDir);
   createDataDirectory(instanceDir, user);
   const [fetched, certificate] = await Promise.all([fetching, options.certificate]);
   signal.throwIfAborted();
   const saved =
+    held?.saved ??
     savedUnloggedOf(fetched, { timelineId, isRequired: false }) ??
     (spec.unloggedFrom && savedUnloggedOf(fetched, spec.unloggedFrom));
   const basebackup = withSavedUnlogged(fetched, saved);
@@ -1020,15 +1067,14 @@ async function prepareDirectory(
   const target = { ...common, pgSettings: tune(dataSize.bytes), certificate, instanceDir };
   const mayHave = mayHaveSubscriptions(basebackup);
   writeStartupFiles(target, withXidEpoch(basebackup, spec.xidEpochMin));
-  // Let the postmaster initialize early only if the control file is final. A single-user session changes that file, and
-  // so does moving unlogged relations from the old data directory.
+  // Let the postmaster initialize early only if the control file is final. A single-user session changes that file.
   const needsSingleUser = spec.adoption !== undefined || (spec.disableSubscriptions === true && mayHave);
-  if (!needsSingleUser && replaced === undefined) postgres.initialize();
+  if (!needsSingleUser) postgres.initialize();
   const base = await writeSharedInstance(options, { target, basebackup, signal }, () =>
     writeDataDirectory(target, basebackup, installation.fullVersion),
   );
   try {
-    if (replaced !== undefined) await replaceCache(options, replaced, target, basebackup);
+    if (held !== undefined) await placeHeld(held, instanceDir);
   } catch (error) {
     base?.release();
     throw error;
@@ -1039,23 +1085,13 @@ async function prepareDirectory(
     instanceDir,
     isKept: false,
     hasUnlogged: saved !== undefined,
-    isUnloggedStored: replaced === undefined,
+    isUnloggedStored: held === undefined,
     dataSize,
     lease,
     base,
     postgres,
     mayHaveSubscriptions: mayHave,
   };
-}
-
-async function replaceCache(
-  { log }: ComputeOptions,
-  cache: UnusableCache,
-  target: InstanceTarget,
-  { relations }: StartBasebackup,
-): Promise<void> {
-  if (!(await moveUnloggedRelations(cache, target, relations))) log.warn('the unlogged tables are empty');
-  discardInstance(cache.instanceDir);
 }
 
 /** Returns whether the data directory has prepared transactions, which a crash may have left behind. */

@@ -256,6 +256,7 @@ test('an endpoint is suspended only after its whole timeout has passed without a
   for (const busy of ['clientCount', 'autovacuumWorkerCount'] as const) {
     assert.equal(kind({ sample: { ...quietSample, [busy]: 1 } }), 'stay', busy);
   }
+  assert.equal(kind({ sample: { ...quietSample, hasUnstorableRows: true } }), 'stay');
   const vacuuming = decideSuspend({ ...base, sample: { ...quietSample, autovacuumWorkerCount: 1 } });
   assert.equal(vacuuming.lastActiveMs, base.lastActiveMs, 'autovacuum does not restart the timeout');
   const recent = decideSuspend({ ...base, sample: { ...quietSample, lastVisitMs: 700_001 } });

@@ -43,9 +43,14 @@ export class ProposerLease {
     this.#ask = ask;
   }
 
+  /** True if a quorum has granted the lease, but has not renewed it in time. */
+  get hasLapsed(): boolean {
+    return this.#untilMs > 0 && this.#untilMs < monotonicMs();
+  }
+
   renew(): void {
     if (this.#hasEnded || this.#state.phase !== 'established') return;
-    this.#ask({ term: this.#state.term, askedAtMs: Number(process.hrtime.bigint() / 1_000_000n) });
+    this.#ask({ term: this.#state.term, askedAtMs: monotonicMs() });
   }
 
   granted(nodeId: number, request: LeaseRequest): void {
@@ -77,4 +82,8 @@ export class ProposerLease {
     // the same term, and the lease for that term would be the other proposer's.
     return this.#state.phase === 'established' || this.#state.phase === 'fenced';
   }
+}
+
+function monotonicMs(): number {
+  return Number(process.hrtime.bigint() / 1_000_000n);
 }

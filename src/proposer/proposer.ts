@@ -269,6 +269,11 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     return allowedRate(lagOf(this.endLsn, feedback), this.#options.backpressure);
   }
 
+  /** True if new WAL is known not to get through, because the lease has lapsed or storage is at its limit of lag. */
+  get isBlocked(): boolean {
+    return this.#lease?.hasLapsed === true || this.allowedRate === 0;
+  }
+
   get fenced(): boolean {
     return this.#state.phase === 'fenced';
   }

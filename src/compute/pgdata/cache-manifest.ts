@@ -15,19 +15,9 @@
  * It leaves out the configuration files, which each start writes, and WAL, whose records have checksums.
  *
  * `listedAtMs` has the change time of each database directory. While that is the same, no file has been added or
- * removed, and a wake does not list the directory. Otherwise, it compares all of the directory's files. Releases up to
- * 0.14 wrote neither `listedAtMs` nor `sizesCrc`, and have all relation files in `files`.
+ * removed, and a wake does not list the directory. Otherwise, it compares all of the directory's files.
  */
-import {
-  closeSync,
-  existsSync,
-  lstatSync,
-  openSync,
-  readdirSync,
-  readFileSync,
-  readSync,
-  writeFileSync,
-} from 'node:fs';
+import { closeSync, lstatSync, openSync, readdirSync, readFileSync, readSync, writeFileSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { crc32 } from 'node:zlib';
 import { sharedTurn } from '../../base/concurrency/own-turn.ts';
@@ -44,8 +34,6 @@ import { type SizedFile, SIZES_FILE, UncheckedFiles, writeRelationSizes } from '
 
 export type CacheCondition =
   | { readonly kind: 'intact' }
-  /** The kept cache is from an earlier release, and has no manifest or page checksums. */
-  | { readonly kind: 'unverifiable' }
   /** The kept cache's files in `paths` have changed since the suspend, or are missing or new. */
   | { readonly kind: 'corrupt'; readonly paths: readonly string[] };
 
@@ -54,8 +42,8 @@ type Descriptions = Record<string, string>;
 interface Manifest {
   readonly version: number;
   readonly files: Descriptions;
-  readonly listedAtMs?: Readonly<Record<string, number>>;
-  readonly sizesCrc?: number;
+  readonly listedAtMs: Readonly<Record<string, number>>;
+  readonly sizesCrc: number;
 }
 
 export const MANIFEST_FILE = 'manifest.json';
@@ -107,8 +95,7 @@ export async function writeManifest(instanceDir: string, owner: FileOwner | unde
   return crc32(text);
 }
 
-export async function checkManifest(instanceDir: string, manifestCrc: number | undefined): Promise<CacheCondition> {
-  if (manifestCrc === undefined) return { kind: 'unverifiable' };
+export async function checkManifest(instanceDir: string, manifestCrc: number): Promise<CacheCondition> {
   const manifest = readManifest(instanceDir, manifestCrc);
   if (manifest === undefined) return { kind: 'corrupt', paths: [MANIFEST_FILE] };
   const { files: expected, listedAtMs, sizesCrc } = manifest;
@@ -117,7 +104,7 @@ export async function checkManifest(instanceDir: string, manifestCrc: number | u
   let sized: UncheckedFiles | undefined;
   const found = await describeInstance(instanceDir, (directory) => {
     // Without the sizes, the cache is rebuilt, and only the files in the manifest can still be used.
-    if (!areSizesIntact || lstatSync(`${instanceDir}/${directory}`).ctimeMs === listedAtMs?.[directory])
+    if (!areSizesIntact || lstatSync(`${instanceDir}/${directory}`).ctimeMs === listedAtMs[directory])
       return listed.get(directory) ?? [];
     const db = Number(basename(directory));
     (sized ??= new UncheckedFiles(instanceDir)).forEach((file) => {
@@ -145,10 +132,9 @@ function readManifest(instanceDir: string, manifestCrc: number): Manifest | unde
   }
 }
 
-function hasSizes(instanceDir: string, sizesCrc: number | undefined): boolean {
-  const path = join(instanceDir, SIZES_FILE);
+function hasSizes(instanceDir: string, sizesCrc: number): boolean {
   try {
-    return sizesCrc === undefined ? !existsSync(path) : fileCrc(path) === sizesCrc;
+    return fileCrc(join(instanceDir, SIZES_FILE)) === sizesCrc;
   } catch {
     return false;
   }

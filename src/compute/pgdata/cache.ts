@@ -5,6 +5,7 @@
  *
  * The mark, `<cache dir>/cache.json`, is written after a clean shutdown. It is removed before the next start, so that a
  * failed start leaves nothing that would be trusted. Its fields are:
+ * - version: 2; migrations/kept-caches.ts reads the marks without one
  * - instance: the directory with the data directory, page map and token
  * - timelineId
  * - endLsn: the end of the shutdown checkpoint record
@@ -12,8 +13,7 @@
  * - bootId: the compute syncs nothing, so the cache may be incomplete after a reboot
  * - manifestCrc: see cache-manifest.ts
  * - dataSize: the size of the branch's data (compute/data-size.ts)
- * - hasUnlogged, isUnloggedStored: whether there are unlogged relations, and whether storage lacks none of their pages;
- *   both are missing before release 0.20.0
+ * - hasUnlogged: whether there are unlogged relations; storage has all their pages
  * - sizeBytes: the disk space of the cache directory; added once it has been measured
  */
 import {
@@ -38,38 +38,31 @@ export interface CacheKey {
   readonly fullVersion: string;
 }
 
-export interface UnloggedState {
-  readonly hasUnlogged?: boolean | undefined;
-  readonly isUnloggedStored?: boolean;
-}
-
-export interface CacheMark extends CacheKey, UnloggedState {
+export interface CacheMark extends CacheKey {
   /** The name of the directory that holds the compute's data directory and page map. */
   readonly instance: string;
   readonly keptAtMs: number;
-  /** The CRC of the cache's manifest. Absent if an earlier release wrote the cache. */
-  readonly manifestCrc?: number;
+  readonly manifestCrc: number;
+  readonly hasUnlogged?: boolean;
   readonly sizeBytes?: number;
   readonly dataSize?: DataSize | undefined;
 }
 
 export const CACHE_FILE = 'cache.json';
+const VERSION = 2;
 const INSTANCE_PREFIX = 'instance-';
 /** The suffix that is added to the name of a compute's directory before it is deleted. */
 export const ASIDE_SUFFIX = '.old';
 
 let knownBootId: string | undefined;
 
-function bootId(): string {
+export function bootId(): string {
   return (knownBootId ??= readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim());
 }
 
 /** The directory of a kept cache, and the LSN at which it exactly matches its branch. */
-export interface KeptCache extends UnloggedState {
+export interface KeptCache extends CacheMark {
   readonly instanceDir: string;
-  readonly endLsn: Lsn;
-  readonly manifestCrc: number | undefined;
-  readonly dataSize?: DataSize;
 }
 
 /**
@@ -88,16 +81,7 @@ export function takeCache(
     (key.endLsn === undefined || kept.endLsn === key.endLsn) &&
     kept.fullVersion === key.fullVersion &&
     existsSync(join(cacheDir, kept.instance));
-  if (!isSame) return undefined;
-  const { endLsn, manifestCrc, dataSize, hasUnlogged, isUnloggedStored } = kept;
-  const unlogged = isUnloggedStored !== undefined && { hasUnlogged, isUnloggedStored };
-  return {
-    instanceDir: join(cacheDir, kept.instance),
-    endLsn,
-    manifestCrc,
-    ...(dataSize && { dataSize }),
-    ...unlogged,
-  };
+  return isSame ? { ...kept, instanceDir: join(cacheDir, kept.instance) } : undefined;
 }
 
 /**
@@ -107,8 +91,9 @@ export function takeCache(
 export function readCacheMark(cacheDir: string): CacheMark | undefined {
   const file = join(cacheDir, CACHE_FILE);
   try {
-    const mark = JSON.parse(readFileSync(file, 'utf8')) as CacheMark & { readonly bootId: string };
-    return mark.bootId === bootId() ? { ...mark, keptAtMs: statSync(file).mtimeMs } : undefined;
+    const mark = JSON.parse(readFileSync(file, 'utf8')) as CacheMark & { version: number; bootId: string };
+    const isUsable = mark.version === VERSION && mark.bootId === bootId();
+    return isUsable ? { ...mark, keptAtMs: statSync(file).mtimeMs } : undefined;
   } catch {
     return undefined;
   }
@@ -121,11 +106,11 @@ export function readCacheMark(cacheDir: string): CacheMark | undefined {
 export function keepCache(
   cacheDir: string,
   instanceDir: string,
-  key: CacheKey & UnloggedState & Pick<CacheMark, 'dataSize'>,
+  key: CacheKey & Pick<CacheMark, 'dataSize' | 'hasUnlogged'>,
   manifestCrc: number,
 ): void {
   const instance = instanceDir.slice(cacheDir.length + 1);
-  const mark = { instance, ...key, manifestCrc, bootId: bootId() };
+  const mark = { version: VERSION, instance, ...key, manifestCrc, bootId: bootId() };
   const file = join(cacheDir, CACHE_FILE);
   writeFileSync(`${file}.new`, `${JSON.stringify(mark)}\n`, { mode: 0o600 });
   renameSync(`${file}.new`, file);
@@ -149,13 +134,10 @@ export function noteCacheSize(cacheDir: string, keptAtMs: number, sizeBytes: num
   }
 }
 
-/**
- * Creates an empty directory for a new compute. Removes the directories of the endpoint's earlier computes, except
- * `sparedDir`.
- */
-export function newInstance(cacheDir: string, sparedDir?: string): string {
+/** Creates an empty directory for a new compute. Removes the directories of the endpoint's earlier computes. */
+export function newInstance(cacheDir: string): string {
   for (const name of readdirSync(cacheDir)) {
-    if (name.startsWith(INSTANCE_PREFIX) && join(cacheDir, name) !== sparedDir) discardInstance(join(cacheDir, name));
+    if (name.startsWith(INSTANCE_PREFIX)) discardInstance(join(cacheDir, name));
   }
   const instance = join(cacheDir, `${INSTANCE_PREFIX}${process.pid}-${Date.now()}`);
   mkdirSync(instance, { mode: 0o700 });

@@ -51,7 +51,6 @@ import { encodePhysicalSlot } from '../../postgres/wal/replication-slot.ts';
 import type { SparseSegment } from '../../postgres/wal/writer.ts';
 import type { ShardSpec } from '../../api/shards/layout.ts';
 import type { SharedStart } from './bases.ts';
-import { listIfExists } from './cache.ts';
 import { NODES_FILE } from './compute-nodes.ts';
 import { withRelationCaches } from './relation-caches.ts';
 import type { UnixUser } from '../process/installation.ts';
@@ -418,14 +417,6 @@ function tryLink(existingPath: string, path: string): boolean {
 
 function certificateFileOf(directory: string): string {
   return join(directory, 'tls.pem');
-}
-
-/** Removes the TLS keys that releases up to 0.12 left in an endpoint's cache. */
-export function removeEarlierKeys(cacheDir: string): void {
-  for (const name of listIfExists(cacheDir)) {
-    const path = certificateFileOf(join(cacheDir, name));
-    if (existsSync(path)) rmSync(path, { force: true });
-  }
 }
 
 export function relationForksOf({ relations }: StartBasebackup): Forks<RelationFork> {

@@ -197,7 +197,7 @@ test('a wake verifies and resets all page states that are in use, in a page map 
   relations[10] = { ...relations[10]!, shared: { firstPage: 0, blocks: 4, changed: [[1, 2]] } };
   const options = { startLsn: 1, timelineId: TIMELINE, baseId: 'b'.repeat(32), filesOnFirstUse: true, grows: true };
   createPageMap(path, { ...options, relations, isCompact: true });
-  markLocalPages(path, new Set([20_020]), () => true);
+  markLocalPages(path, new Set([20_020]), () => [[0, 4]]);
   const { entries, namesOffset, marksOffset } = readPageMap(path);
   const write = (offset: number, ...bytes: number[]): void => {
     const file = openSync(path, 'r+');

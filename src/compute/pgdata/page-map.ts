@@ -363,13 +363,13 @@ export function pageMapCrc(path: string): number {
 }
 
 /**
- * In a new page map, marks the blocks for which `isLocal` is true as already present in the compute's files. These
+ * In a new page map, marks the ranges `[start, end)` of blocks as already present in the compute's files. These
  * pages are never evicted, and do not count towards the cache limit.
  */
 export function markLocalPages(
   path: string,
   rels: ReadonlySet<number>,
-  isLocal: (file: RelationFile, block: number) => boolean,
+  rangesOf: (file: RelationFile) => readonly (readonly [start: number, end: number])[],
 ): void {
   const file = openSync(path, 'r+');
   try {
@@ -377,7 +377,7 @@ export function markLocalPages(
     for (const entry of entries) {
       if (marksOffset !== undefined) writeAt(file, Buffer.of(1), marksOffset + entry.number);
       const states = readAt(file, entry.statesOffset, entry.blocks);
-      for (let block = 0; block < entry.blocks; block++) if (isLocal(entry, block)) states[block] = CUT;
+      for (const [start, end] of rangesOf(entry)) states.subarray(start, end).fill(CUT);
       writeAt(file, states, entry.statesOffset);
     }
   } finally {

@@ -286,7 +286,11 @@ export class OwnWal {
  * Sends the WAL in a compute's directory that the safekeeper lacks, up to the last complete record. Returns that
  * record's end LSN.
  */
-async function appendLocalWal(proposer: Proposer, { instanceDir, pgVersion }: Mark, signal: AbortSignal): Promise<Lsn> {
+export async function appendLocalWal(
+  proposer: Proposer,
+  { instanceDir, pgVersion }: Mark,
+  signal: AbortSignal,
+): Promise<Lsn> {
   const directory = join(instanceDir, 'data', 'pg_wal');
   // Check that `pg_wal` still has the segment in which the safekeeper's WAL ends, which Postgres should have retained.
   // If that WAL ends at a segment boundary, accept the segment before the boundary, because the next may not exist yet.

@@ -26,6 +26,7 @@ import { toPgVersion } from '../../postgres/version.ts';
 import { encodeRecordAt } from '../../postgres/wal/writer.ts';
 import { decodeTwoPhaseFile, encodeAbort, type TwoPhaseState } from '../../postgres/xact-record.ts';
 import { electProposer, type ProposerOptions } from '../../proposer/proposer.ts';
+import type { HeldUnlogged } from './held-unlogged.ts';
 
 const TIMEOUT_MS = 60_000;
 const XLOG_STANDBY_LOCK = 0x00;
@@ -38,6 +39,8 @@ const ABORTED = 2;
 
 export interface SealOptions extends Pick<ProposerOptions, 'safekeepers' | 'token' | 'log'> {
   readonly pageserver: PageserverClient;
+  /** The unlogged relations that wait on this host. Their compute's last WAL must precede the seal. */
+  readonly held?: HeldUnlogged;
 }
 
 /**
@@ -46,7 +49,7 @@ export interface SealOptions extends Pick<ProposerOptions, 'safekeepers' | 'toke
  * `conflict` if the timeline has a leader. Resolves once the pageserver has ingested all of the WAL.
  */
 export async function sealWal(options: SealOptions, timelineId: string, stop: AbortSignal): Promise<void> {
-  const { pageserver, ...election } = options;
+  const { pageserver, held, ...election } = options;
   const signal = AbortSignal.any([
     stop,
     timeLimitSignal({
@@ -59,7 +62,8 @@ export async function sealWal(options: SealOptions, timelineId: string, stop: Ab
   if (!timeline.hasWal) return;
   const proposer = await electProposer({ ...election, timeline, mayCreate: false, yieldsToLeader: true, signal });
   try {
-    const { startLsn } = proposer;
+    await held?.claim(timelineId, proposer, signal);
+    const startLsn = proposer.endLsn;
     let state = await pageserver.basebackup(timelineId, startLsn, TIMEOUT_MS, signal);
     const prepared = state.files
       .filter(({ path }) => path.startsWith('pg_twophase/'))

@@ -15,7 +15,7 @@ import { type DecodingFile, encodeFileMessage } from '../../api/files/decoding-f
 import { encodeStatisticsMessage, STATISTICS_BYTES_MAX, STATISTICS_PATH } from '../../api/files/saved-statistics.ts';
 import { nameOf } from '../../api/files/saved-unlogged.ts';
 import { sharedTurn } from '../../base/concurrency/own-turn.ts';
-import { type ControlFile, decodeControlFile } from '../../postgres/control-file.ts';
+import { type ControlFile, DB_SHUTDOWNED, decodeControlFile } from '../../postgres/control-file.ts';
 import { type ForgedCheckpoint, forgeShutdownCheckpoint } from '../../postgres/forge-checkpoint.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
@@ -67,8 +67,7 @@ export async function readShutdownState(
   const written = await inTurns(files, (found) => (mayHaveState(found, sinceMs) ? [found] : []));
   const pageMap = join(instanceDir, 'pages.map');
   const local = new LocalPages(pageMap, new Set(written.map(({ file }) => file.rel)));
-  const unlogged = unloggedRelationsOf(pageMap);
-  for (const { file } of files) if (file.fork === FORK_INIT) unlogged.add(nameOf(file));
+  const unlogged = unloggedAmong(files, pageMap);
   const pages = await inTurns(written, ({ file, path }) =>
     unlogged.has(nameOf(file)) ? [] : pagesOf(file, path, pageMap, local),
   );
@@ -81,6 +80,19 @@ export async function readShutdownState(
     stampsAt: (endLsn) => [{ timelineId, ...caches.stampAt(endLsn) }],
     unlogged: unlogged.size === 0 ? undefined : (isStored) => new UnloggedPages(instanceDir, unlogged, files, isStored),
   };
+}
+
+/** Reads only the unlogged relations of `readShutdownState`. */
+export async function readUnloggedPages(instanceDir: string, isStored: boolean): Promise<UnloggedPages | undefined> {
+  const files = await relationFiles(join(instanceDir, 'data'), new UncheckedFiles(instanceDir));
+  const names = unloggedAmong(files, join(instanceDir, 'pages.map'));
+  return names.size === 0 ? undefined : new UnloggedPages(instanceDir, names, files, isStored);
+}
+
+/** Returns the end of Postgres' shutdown checkpoint, or undefined if Postgres has not completed one. */
+export function shutdownLsnOf(instanceDir: string): Lsn | undefined {
+  const controlFile = decodeControlFile(readFileSync(controlFileOf(instanceDir)));
+  return controlFile.state === DB_SHUTDOWNED ? checkpointAt(controlFile, controlFile.checkPoint, 0).endLsn : undefined;
 }
 
 /** The WAL records that Strata appends after Postgres' own shutdown checkpoint. */
@@ -148,6 +160,12 @@ export class ShutdownEncoder {
 function checkpointAt(controlFile: ControlFile, lsn: Lsn, prevLsn: Lsn): ForgedCheckpoint {
   const time = Math.floor(Date.now() / 1000);
   return forgeShutdownCheckpoint({ controlFile, state: controlFile.checkPointCopy, lsn, prevLsn, time });
+}
+
+function unloggedAmong(files: readonly FoundFile[], pageMap: string): Set<string> {
+  const names = unloggedRelationsOf(pageMap);
+  for (const { file } of files) if (file.fork === FORK_INIT) names.add(nameOf(file));
+  return names;
 }
 
 /** Lists the relation files, except for those in `unused`, which Postgres has not opened since its start. */

@@ -24,10 +24,24 @@ export interface FoundFile {
   readonly path: string;
 }
 
+/** A file of an unlogged relation, with the ranges `[start, end)` of its blocks that storage lacks. */
+export interface UnstoredFile extends RelationFile {
+  readonly sizeBytes: number;
+  readonly ranges: readonly (readonly [start: number, end: number])[];
+}
+
+/** The state of the unlogged relations, as far as a start cannot fetch it. */
+export interface UnstoredFiles {
+  /** Omits the forks that still need pages of their init forks, so that a start takes them from there again. */
+  readonly saved: SavedUnlogged;
+  readonly files: readonly UnstoredFile[];
+}
+
 export type PageFetch = (fork: RelationForkKey, block: number) => Promise<Buffer>;
 
 export class UnloggedPages {
   readonly saved: SavedUnlogged;
+  readonly #names: ReadonlySet<string>;
   readonly #pageMap: string;
   readonly #local: LocalPages;
   /** The blocks to store, by file. */
@@ -38,10 +52,11 @@ export class UnloggedPages {
    * at the compute's start.
    */
   constructor(instanceDir: string, names: ReadonlySet<string>, files: readonly FoundFile[], isStored: boolean) {
+    this.#names = names;
     const pageMap = (this.#pageMap = join(instanceDir, PAGE_MAP_FILE));
     const rels = new Set([...names].map((name) => Number(name.split('/')[1])));
     const local = (this.#local = new LocalPages(pageMap, rels));
-    const isWanted = (file: RelationFile): boolean => file.fork !== FORK_INIT && names.has(nameOf(file));
+    const isWanted = (file: RelationFile): boolean => file.fork !== FORK_INIT && this.has(file);
     const segments = new Map<string, SavedFork>();
     const note = ({ db, rel, fork, segment }: RelationFile, blocks: number) =>
       segments.set(`${db}/${rel}/${fork} ${segment}`, { db, rel, fork, blocks });
@@ -58,12 +73,17 @@ export class UnloggedPages {
       const blocks: number[] = [];
       for (let block = 0; block < count; block++)
         if (block < initial || (hasChanged(block) && !local.isAbsent(file, block))) blocks.push(block);
-      if (blocks.length > 0) this.#changes.push({ file, path, blocks: Uint32Array.from(blocks) });
+      this.#changes.push({ file, path, blocks: Uint32Array.from(blocks) });
     }
-    const forks = [...Map.groupBy(segments.values(), (each) => `${nameOf(each)}/${each.fork}`).values()].map(
-      (parts) => ({ ...parts[0]!, blocks: parts.reduce((sum, { blocks }) => sum + blocks, 0) }),
-    );
+    const forks = [...Map.groupBy(segments.values(), forkNameOf).values()].map((parts) => ({
+      ...parts[0]!,
+      blocks: parts.reduce((sum, { blocks }) => sum + blocks, 0),
+    }));
     this.saved = { forks, unloggedLsn: decodeControlFile(readFileSync(controlFileOf(instanceDir))).unloggedLsn };
+  }
+
+  has(file: RelationFile): boolean {
+    return this.#names.has(nameOf(file));
   }
 
   /** The size of the pages to store. */
@@ -74,6 +94,7 @@ export class UnloggedPages {
   /** Yields the pages to store, in groups that fit a WAL record. Throws if one is corrupt. */
   async *images(fetch: PageFetch): AsyncGenerator<PageImage[]> {
     for (const { file, path, blocks } of this.#changes) {
+      if (blocks.length === 0) continue;
       const { spc, db, rel, fork, segment } = file;
       const isIntact = pageVerifier(this.#pageMap, file);
       await using handle = await open(path);
@@ -90,4 +111,24 @@ export class UnloggedPages {
         yield await Promise.all(Array.from(blocks.subarray(at, at + IMAGES_PER_RECORD), imageOf));
     }
   }
+
+  unstored(): UnstoredFiles {
+    const incomplete = new Set<string>();
+    const files = this.#changes.map(({ file, path, blocks }): UnstoredFile => {
+      const ranges: [number, number][] = [];
+      for (const block of blocks) {
+        const last = ranges.at(-1);
+        if (this.#local.isAbsent(file, block)) incomplete.add(forkNameOf(file));
+        else if (last?.[1] === block) last[1]++;
+        else ranges.push([block, block + 1]);
+      }
+      return { ...file, sizeBytes: statSync(path).size, ranges };
+    });
+    const forks = this.saved.forks.filter((fork) => !incomplete.has(forkNameOf(fork)));
+    return { saved: { ...this.saved, forks: forks.toSorted((a, b) => a.fork - b.fork) }, files };
+  }
+}
+
+function forkNameOf(fork: Omit<SavedFork, 'blocks'>): string {
+  return `${nameOf(fork)}/${fork.fork}`;
 }

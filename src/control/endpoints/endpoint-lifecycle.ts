@@ -44,6 +44,7 @@ import { effectiveSuspendTimeout, isIdleNow, NEVER_SUSPEND } from './suspend.ts'
 import { TemporaryEndpoints } from './temporary-endpoints.ts';
 
 const LAG_TIMEOUT_MS = 3_000;
+const SAMPLE_TIMEOUT_MS = 3_000;
 /**
  * A read replica cannot start until the pageserver has ingested the WAL that the primary wrote at its start. This is
  * how long the replica's start waits for that.
@@ -225,6 +226,21 @@ export class EndpointLifecycle {
     const starting = this.#beginStart(row, 'start');
     starting.keep();
     return [starting.operationId];
+  }
+
+  /**
+   * Call before a suspend that a user has requested. In a cluster, the endpoint could wake on another host, without the
+   * unlogged rows that the suspend could not store.
+   */
+  async refuseUnstorable({ id }: EndpointRow): Promise<void> {
+    if (this.gateways === undefined || this.#running(id) === undefined) return;
+    const sample = await within(SAMPLE_TIMEOUT_MS, this.#context.computes.activity(id)).catch(() => undefined);
+    if (sample?.hasUnstorableRows !== true) return;
+    throw new StrataError(
+      'unavailable',
+      `endpoint ${id} was not stopped, because storage cannot accept its unlogged tables: ` +
+        'check the safekeepers and pageservers with "strata cluster status", and try again',
+    );
   }
 
   /** Suspends the compute in the background. */

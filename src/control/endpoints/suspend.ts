@@ -4,7 +4,7 @@
  * An endpoint is suspended if it had no connected client and no enabled subscription for the whole timeout. A
  * subscription counts even if its publisher is unreachable. An idle client counts too, because its settings, listeners,
  * temporary tables and prepared statements would be lost. A failed sample counts as activity. An autovacuum worker
- * postpones the suspend while it runs, but does not restart the timeout.
+ * postpones the suspend while it runs, but does not restart the timeout. So do unlogged rows that cannot be stored.
  */
 import type { ActivitySample } from '../../api/control.ts';
 
@@ -31,7 +31,7 @@ export function decideSuspend(input: SuspendInput): SuspendDecision {
   const idleMs = input.nowMs - lastActiveMs;
   const isIdle =
     input.timeoutSeconds !== NEVER_SUSPEND && idleMs >= input.timeoutSeconds * 1000 && lastActiveMs < input.nowMs;
-  const suspend = isIdle && input.sample?.autovacuumWorkerCount === 0;
+  const suspend = isIdle && input.sample !== undefined && !isPostponed(input.sample);
   return { kind: suspend ? 'suspend' : 'stay', lastActiveMs };
 }
 
@@ -42,7 +42,11 @@ export function effectiveSuspendTimeout(endpointSeconds: number, platformSeconds
 
 /** Returns true if the compute may be suspended before its timeout, to free memory. */
 export function isIdleNow(sample: ActivitySample): boolean {
-  return !isBusy(sample) && sample.autovacuumWorkerCount === 0;
+  return !isBusy(sample) && !isPostponed(sample);
+}
+
+function isPostponed(sample: ActivitySample): boolean {
+  return sample.autovacuumWorkerCount > 0 || sample.hasUnstorableRows === true;
 }
 
 function isBusy(sample: ActivitySample): boolean {

@@ -1,9 +1,11 @@
 /** Keeps the rows of unlogged tables when an endpoint of a cluster changes its host or its timeline. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { LEASE_MS } from '../../../src/consensus/lease.ts';
 import { noMinio } from '../../clients/programs.ts';
 import { slow } from '../../extent.ts';
 import { TestCluster } from '../../harness/cluster.ts';
+import { waitUntil } from '../../harness/platform.ts';
 
 test('unlogged rows survive a wake on another host, a fast-forward and an upgrade', slow(noMinio), async (context) => {
   const cluster = await TestCluster.start({ agents: 2 });
@@ -30,4 +32,25 @@ test('unlogged rows survive a wake on another host, a fast-forward and an upgrad
   await cli(`endpoints delete ${id} --yes`);
   await cli('endpoints create main');
   assert.equal(await cluster.sql(await cluster.connectionString(), 'SELECT sum(id) FROM carts'), '3');
+});
+
+test('without a quorum, a suspend is rejected, and a stopping agent keeps the rows', slow(noMinio), async (context) => {
+  const cluster = await TestCluster.start({ agents: 1 });
+  context.after(() => cluster.destroy());
+  const uri = await cluster.connectionString();
+  await cluster.sql(uri, 'CREATE UNLOGGED TABLE carts AS SELECT 7 AS n');
+  const [{ id }] = JSON.parse((await cluster.cli(['endpoints', 'list', '--output', 'json'])).stdout) as [
+    { id: string },
+  ];
+  const agent = (await cluster.agentOf(id))!;
+  const safekeepers = ['safekeeper-1', 'safekeeper-2', 'safekeeper-3'];
+  for (const name of safekeepers) await cluster.kill(name);
+  const lapsesAtMs = performance.now() + LEASE_MS;
+  await waitUntil(() => performance.now() > lapsesAtMs, 'the lease has lapsed');
+  await assert.rejects(cluster.cli(['endpoints', 'suspend', id]), /storage cannot accept its unlogged tables/);
+  assert.equal(cluster.postmasterCount(id), 1);
+
+  await cluster.stop(agent);
+  await Promise.all([...safekeepers, agent].map((name) => cluster.start(name)));
+  assert.equal(await cluster.sql(uri, 'TABLE carts'), '7');
 });

@@ -3,18 +3,17 @@
  * both bases (shared page caches) and the kept cache of a suspended compute.
  */
 import assert from 'node:assert/strict';
-import { appendFileSync, closeSync, openSync, readFileSync, rmSync, statSync, truncateSync } from 'node:fs';
-import { writeFileSync, writeSync } from 'node:fs';
+import { appendFileSync, closeSync, globSync, openSync, readFileSync, rmSync, statSync, truncateSync } from 'node:fs';
+import { renameSync, writeFileSync, writeSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { after, before, suite, test } from 'node:test';
-import { crc32 } from 'node:zlib';
 import { CACHE_FILE, readCacheMark } from '../../../src/compute/pgdata/cache.ts';
 import { controlFileOf } from '../../../src/compute/pgdata/data-directory.ts';
 import { readPageMap } from '../../../src/compute/pgdata/page-map.ts';
 import { SIZES_FILE, UncheckedFiles } from '../../../src/compute/pgdata/relation-sizes.ts';
 import { decodeControlFile } from '../../../src/postgres/control-file.ts';
 import { BLOCK_SIZE } from '../../../src/postgres/page-size.ts';
-import { parseRelationPath, relationFileName } from '../../../src/postgres/relation.ts';
+import { parseRelationPath } from '../../../src/postgres/relation.ts';
 import { baseDirectoryOf } from './base-directories.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
@@ -186,28 +185,6 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
     assert.equal(runningInstance(), instance);
   });
 
-  test('a kept cache whose manifest lists every relation file, as that of 0.14 does, is checked and reused', async () => {
-    await fillScratch();
-    const table = await pathOf('note');
-    for (const isTruncated of [false, true]) {
-      await updateNotes();
-      const instance = await suspend();
-      const manifest = join(instance, 'manifest.json');
-      const { files } = JSON.parse(readFileSync(manifest, 'utf8')) as { files: Record<string, string> };
-      new UncheckedFiles(instance).forEach((file) => {
-        files[`data/base/${file.db}/${relationFileName(file)}`] = String(file.sizeBytes);
-      });
-      rmSync(join(instance, SIZES_FILE));
-      writeFileSync(manifest, JSON.stringify({ version: 1, files }));
-      const mark = { ...readCacheMark(cacheDir), manifestCrc: crc32(readFileSync(manifest)) };
-      writeFileSync(join(cacheDir, CACHE_FILE), JSON.stringify(mark));
-      if (isTruncated) truncateSync(join(instance, table), BLOCK_SIZE);
-      assert.equal(await platform.psql(NOTES), notes);
-      assert.equal(await platform.psql(SCRATCH), '2000\n2000');
-      assert.equal(runningInstance() === instance, !isTruncated);
-    }
-  });
-
   test('a kept cache with altered files is rebuilt, and its unlogged tables keep their rows', async () => {
     await fillScratch();
     const table = await pathOf('note');
@@ -276,24 +253,31 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
     assert(Number(await platform.psql("SELECT nextval('numbers')")) > last);
   });
 
-  test('a kept cache from an earlier Strata release is reused only for its unlogged tables', async () => {
-    await platform.psql('TRUNCATE scratch');
-    await dropCaches();
-    await platform.psql('INSERT INTO scratch SELECT n, point(n, n) FROM generate_series(1, 2000) AS n');
-    await updateNotes();
-    const table = await pathOf('note');
-    const instance = await suspend();
+  test('only the unlogged tables of a cache from an earlier Strata release are carried over', async () => {
     const unloggedLsnOf = (directory: string) => decodeControlFile(readFileSync(controlFileOf(directory))).unloggedLsn;
-    const unloggedLsn = unloggedLsnOf(instance);
-    const mark = { ...readCacheMark(cacheDir), manifestCrc: undefined, isUnloggedStored: undefined };
-    writeFileSync(join(cacheDir, CACHE_FILE), JSON.stringify(mark));
-    for (const name of ['manifest.json', 'pages.map.checksums', SIZES_FILE])
-      rmSync(join(instance, name), { recursive: true });
-    change(join(instance, table), (bytes) => bytes.fill(0));
-    assert.equal(await platform.psql(NOTES), notes);
-    await platform.psql('INSERT INTO scratch SELECT n, point(n, n) FROM generate_series(2001, 3000) AS n');
-    assert(unloggedLsnOf(await suspend()) >= unloggedLsn + 1000);
-    assert.equal(await platform.psql(SCRATCH), '3000\n3000');
+    for (const hasManifest of [true, false]) {
+      await fillScratch();
+      await updateNotes();
+      const table = await pathOf('note');
+      const instance = await suspend();
+      await platform.stop();
+      const unloggedLsn = unloggedLsnOf(instance);
+      const mark = { ...readCacheMark(cacheDir), version: undefined, ...(!hasManifest && { manifestCrc: undefined }) };
+      writeFileSync(join(cacheDir, CACHE_FILE), JSON.stringify(mark));
+      if (!hasManifest) {
+        for (const name of ['manifest.json', 'pages.map.checksums', SIZES_FILE])
+          rmSync(join(instance, name), { recursive: true });
+        renameSync(controlFileOf(instance), join(instance, 'data/global/pg_control'));
+      }
+      change(join(instance, table), (bytes) => bytes.fill(0));
+      await platform.start();
+      assert.equal(readCacheMark(cacheDir), undefined);
+      assert.equal(globSync(join(cacheDir, '../unlogged/*/record')).length, 1);
+      assert.equal(await platform.psql(NOTES), notes);
+      await platform.psql('INSERT INTO scratch SELECT n, point(n, n) FROM generate_series(2001, 3000) AS n');
+      assert(unloggedLsnOf(await suspend()) >= unloggedLsn + 1000);
+      assert.equal(await platform.psql(SCRATCH), '3000\n3000');
+    }
   });
 
   test('a cache is not reused after a reboot, which may have lost any of its writes', async () => {

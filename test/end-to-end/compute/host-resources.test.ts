@@ -109,7 +109,7 @@ suite('a host that is short of memory or disk suspends computes and evicts cache
     const cacheDir = join(platform.dataDir, 'computes', b.endpointId);
     const instance = readdirSync(cacheDir).find((name) => name.startsWith('instance-'))!;
     execFileSync('fallocate', ['-l', '260M', join(cacheDir, instance, 'ballast')]);
-    // Remove the recorded size, which lacks the ballast. A cache of an earlier release has none either.
+    // Remove the recorded size, which lacks the ballast.
     const [mark, markFile] = [readCacheMark(cacheDir)!, join(cacheDir, CACHE_FILE)];
     writeFileSync(markFile, JSON.stringify({ ...mark, sizeBytes: undefined }));
     utimesSync(markFile, mark.keptAtMs / 1000, mark.keptAtMs / 1000);

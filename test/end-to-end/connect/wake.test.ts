@@ -3,7 +3,7 @@
  * determined where the branch's WAL ends. The wake must therefore detect afterwards if that cache was outdated.
  */
 import assert from 'node:assert/strict';
-import { existsSync, readdirSync, readFileSync, renameSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { existsSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { after, before, suite, test } from 'node:test';
 import { BASE_HEADER_BYTES } from '../../../src/compute/pgdata/base-files.ts';
@@ -168,19 +168,12 @@ suite('a wake reuses the kept cache if it is valid, and otherwise prefetches pag
     assert.equal(await platform.psql('SELECT n FROM later'), '7');
   });
 
-  test('a wake works with a deleted shim library and a kept cache in an older format', async () => {
-    await platform.psql('CREATE UNLOGGED TABLE scratch AS SELECT 7');
+  test('a wake works with a deleted shim library', async () => {
     await suspend();
     for (const directory of [platform.dataDir, platform.runDir]) {
       for (const name of readdirSync(directory)) if (name.startsWith('strata-shim-')) rmSync(join(directory, name));
     }
-    const mark = JSON.parse(readFileSync(join(cacheDir, 'cache.json'), 'utf8')) as { instance: string };
-    const { instance } = mark;
-    writeFileSync(join(cacheDir, 'cache.json'), JSON.stringify({ ...mark, manifestCrc: undefined }));
-    renameSync(join(cacheDir, instance, 'pg_control'), join(cacheDir, instance, 'data/global/pg_control'));
     assert.equal(await rows(), '1002|502503');
-    assert.equal(await platform.psql('TABLE scratch'), '7');
-    assert.equal(existsSync(join(cacheDir, instance, 'data/global/pg_control')), false);
   });
 
   test('a wake interrupted by platform shutdown leaves no Postgres running', async () => {

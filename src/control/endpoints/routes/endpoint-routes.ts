@@ -94,12 +94,14 @@ export function registerEndpoints({ serve, show, control }: ApiScope): void {
     await endpoints.lifecycle.awaitTurn(endpoints.records.get(params.project, params.endpoint));
     return begun(params, endpoints.lifecycle.start(params.project, params.endpoint));
   });
-  serve('POST /projects/:project/endpoints/:endpoint/suspend', ({ params }) =>
-    begun(params, endpoints.lifecycle.suspend(params.project, params.endpoint)),
-  );
-  serve('POST /projects/:project/endpoints/:endpoint/restart', ({ params }) =>
-    begun(params, endpoints.lifecycle.restart(params.project, params.endpoint)),
-  );
+  serve('POST /projects/:project/endpoints/:endpoint/suspend', async ({ params }) => {
+    await endpoints.lifecycle.refuseUnstorable(endpoints.records.get(params.project, params.endpoint));
+    return begun(params, endpoints.lifecycle.suspend(params.project, params.endpoint));
+  });
+  serve('POST /projects/:project/endpoints/:endpoint/restart', async ({ params }) => {
+    await endpoints.lifecycle.refuseUnstorable(endpoints.records.get(params.project, params.endpoint));
+    return begun(params, endpoints.lifecycle.restart(params.project, params.endpoint));
+  });
 }
 
 /** Converts endpoint rows for the API, with their shards and the replication lag of read replicas. */
