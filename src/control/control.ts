@@ -36,6 +36,7 @@ import { AuditLog } from './core/audit-log.ts';
 import type { StoreOwnership } from './core/store-ownership.ts';
 import type { ControlContext } from './core/context.ts';
 import { KeyedMutex } from '../base/concurrency/keyed-mutex.ts';
+import { continuedClock } from './core/continued-clock.ts';
 import { Operations } from './core/operations.ts';
 import { PASSWORD_KEY_FILE_NAME, SecretBox } from './core/secrets.ts';
 import { answerQuestion } from './diff/sql-diff-requests.ts';
@@ -215,7 +216,7 @@ export class Control implements WakeService, WalKeys {
   /** Opens the control plane, and creates the password key file and the API key file if they are missing. */
   static open(options: ControlOptions): Control {
     const { metadata, dataDirectory, storage, agent, disk, ownership, config, log } = options;
-    const now = options.now ?? Date.now;
+    const now = continuedClock(metadata, options.now ?? Date.now);
     const operations = new Operations(metadata, now, log);
     const audit = new AuditLog({ metadata, disk, now, log });
     const secrets = SecretBox.fromFile(join(dataDirectory, PASSWORD_KEY_FILE_NAME));
