@@ -4,7 +4,7 @@
  * Start: a proposer is elected, after which the branch's WAL is complete and committed up to an LSN E. A data directory
  * at E is built from the pageserver or taken from the kept cache. Postgres starts with the shim, and its WAL streams to
  * the safekeepers. Postgres is spawned first, and the shim pauses its startup until the directory is written
- * (shim/hold.c).
+ * (shim/hold.c). New data then gets the steps of first-start.ts.
  *
  * The election takes about as long as the other steps, and E is nearly always where the kept cache or the pageserver
  * ends. Postgres is therefore started speculatively at that LSN during the election. Until the election confirms the
@@ -23,20 +23,12 @@ import { readdirSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
-import { type Client, DatabaseError } from 'pg';
+import { DatabaseError } from 'pg';
 import { withSavedUnlogged } from '../api/basebackup.ts';
-import type {
-  AdoptionReport,
-  CatalogChange,
-  CatalogSpec,
-  ClusterCatalog,
-  RoleSpec,
-  SubscriptionSlot,
-} from '../api/control.ts';
+import type { AdoptionReport, CatalogChange, CatalogSpec, ClusterCatalog } from '../api/control.ts';
 import { encodeSavedUnlogged, savedUnloggedOf } from '../api/files/saved-unlogged.ts';
 import type { DataSize } from '../api/pageserver.ts';
 import type { PgSettings } from '../api/settings/endpoint-settings.ts';
-import { STATEMENT_STATISTICS } from '../api/settings/preload-libraries.ts';
 import type { TimelineIdentity } from '../api/safekeeper.ts';
 import { ownTurn } from '../base/concurrency/own-turn.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
@@ -44,13 +36,10 @@ import { hasChanged, within, withTimeLimit } from '../base/time-limit.ts';
 import { COMMIT_PREFIX } from '../api/shards/layout.ts';
 import { endJointCommits, rollBackPrepared } from '../postgres/joint-commit.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
-import { moveSequences } from '../postgres/sequence-steps.ts';
-import { ADMIN_DATABASE, type AdminAddress, applyCatalog, replacePasswords } from './admin/admin.ts';
-import { cleanDatabases, isMissingLocale } from './admin/inherited-secrets.ts';
+import { ADMIN_DATABASE, type AdminAddress } from './admin/admin.ts';
 import { withAdminSession } from './admin/admin-sessions.ts';
-import { adoptCluster, prepareAdoption } from './admin/adoption.ts';
+import { prepareAdoption } from './admin/adoption.ts';
 import { changeCatalog } from './admin/catalog-changes.ts';
-import { dropFollowState } from './admin/follow-state.ts';
 import { Maintenance } from './admin/maintenance.ts';
 import { BaseCompute, type RunningPostgres } from './base-compute.ts';
 import {
@@ -61,6 +50,7 @@ import {
   SOCKET_NAME,
 } from './compute-options.ts';
 import { computeLaunch } from './compute-launch.ts';
+import { applyBranchCatalog, type FirstStartResult, moveAllSequences, runFirstStartSteps } from './first-start.ts';
 import { RunningLender } from './lending.ts';
 import type { BaseUse } from './pgdata/bases.ts';
 import { keepCache, newInstance, takeCache } from './pgdata/cache.ts';
@@ -82,7 +72,6 @@ import { EarlierWal, removeEarlierWal } from './wal/earlier-wal.ts';
 import { type HeldRelations, placeHeld } from './wal/held-unlogged.ts';
 import type { LeaseFile } from './wal/lease-files.ts';
 import { LsnLease } from './pgdata/lsn-lease.ts';
-import { grantOwnerPrivileges } from './admin/owner-privileges.ts';
 import { relationBytes } from './pgdata/page-map.ts';
 import { writtenEnd } from './pgdata/page-cleaning.ts';
 import { beginBorrowing, beginStamps, endStamps, sealStamps } from './pgdata/stamps.ts';
@@ -90,25 +79,14 @@ import { PostgresProcess, type PostgresProcessOptions } from './process/postgres
 import { appendPaced } from '../proposer/paced-append.ts';
 import { electionLimit, electProposer, type Proposer } from '../proposer/proposer.ts';
 import { outputPluginSettings } from './admin/output-plugins.ts';
-import {
-  createStatementStatistics,
-  grantLibrarySettings,
-  jobDatabaseOf,
-  preloadSettings,
-} from './admin/preload-libraries.ts';
+import { jobDatabaseOf, preloadSettings } from './admin/preload-libraries.ts';
 import { allowReplication } from './admin/replication-privileges.ts';
 import { ADMIN_ROLE, PROPOSER_SLOT } from './process/settings.ts';
 import { readShutdownState, readUnloggedPages, ShutdownEncoder, shutdownLsnOf } from './wal/shutdown-state.ts';
 import type { PageFetch, UnloggedPages } from './wal/unlogged-pages.ts';
 import { clearStaleSocket } from './process/stale-socket.ts';
-import {
-  assignSlots,
-  disableSubscriptions,
-  mayHaveSubscriptions,
-  mayHaveSubscriptionsIn,
-} from './admin/subscriptions.ts';
+import { disableSubscriptions, mayHaveSubscriptions, mayHaveSubscriptionsIn } from './admin/subscriptions.ts';
 import { WalStream } from './wal/wal-stream.ts';
-import { sourceSteps } from './source-state.ts';
 
 const ELECTION_TIMEOUT_MS = 60_000;
 const HEAD_STALL_MS = 30_000;
@@ -142,8 +120,7 @@ export class Compute extends BaseCompute {
   readonly #startedAtMs: number;
   readonly #dataSize: DataSize | undefined;
   readonly #isUnloggedStored: boolean;
-  #adoption: AdoptionReport | undefined;
-  #startCatalog: ClusterCatalog | undefined;
+  #firstStart: FirstStartResult = {};
   /**
    * The logical replication subscriptions that were disabled when this compute started. Undefined unless disabling was
    * requested.
@@ -265,31 +242,11 @@ export class Compute extends BaseCompute {
         // checkpoint would not learn the locks of prepared transactions.
         if (spec.hasNoClients === undefined) await compute.checkpoint();
       }
-      const isClean = spec.adoption !== undefined && (await times.lap('adoption', compute.#adopt(spec.adoption.owner)));
-      // Drop the table in which logical following stored its position. That mostly waits for catalog pages of another
-      // database, so run it concurrently with the next step.
-      const leaving = spec.leavesFollow === 'logical' ? times.lap('follow', compute.#leaveFollow()) : undefined;
-      leaving?.catch(() => {});
-      if (spec.catalog?.isPasswordsOnly) {
-        compute.#startCatalog = await times.lap('passwords', compute.#replacePasswords(spec.catalog));
-      }
-      if (spec.catalog !== undefined && compute.#startCatalog === undefined) {
-        await times.lap('rights', compute.#grantOwnerRights());
-        const applying = compute.#applyCatalog(await compute.sessions.shared(), spec.catalog, isClean);
-        compute.#startCatalog = await times.lap('catalog', applying);
-      }
-      await leaving;
-      if (spec.preloadLibraries?.includes(STATEMENT_STATISTICS) && !spec.isCopyTarget && !spec.hasStatementStatistics) {
-        await times.lap(
-          'extensions',
-          createStatementStatistics((database) => compute.openSession(database), log),
-        );
-      }
-      if (spec.isCopyTarget === undefined) await grantLibrarySettings(spec, () => compute.sessions.shared(), log);
-      if (spec.sequenceSteps !== undefined) await times.lap('sequences', compute.moveSequences(spec.sequenceSteps));
-      if (instance.mayHaveSubscriptions && spec.ownSlots !== undefined) await compute.#assignSlots(spec.ownSlots);
-      if (instance.disabledSubscriptions?.length)
-        await compute.#persistDisabledSubscriptions(instance.disabledSubscriptions);
+      compute.#firstStart = await runFirstStartSteps({
+        ...{ spec, sessions: compute.sessions, pgVersion: environment.installation.pgVersion, times, log },
+        mayHaveSubscriptions: instance.mayHaveSubscriptions,
+        disabledSubscriptions: instance.disabledSubscriptions,
+      });
       signal.throwIfAborted();
       log.info({ startLsn: formatLsn(startLsn), term, isKept, ...times.laps }, 'compute is up');
       countStart(times.laps, isKept);
@@ -313,7 +270,7 @@ export class Compute extends BaseCompute {
 
   /** The report on converting an imported cluster to the platform's roles, if this start of the compute did that. */
   get adoption(): AdoptionReport | undefined {
-    return this.#adoption;
+    return this.#firstStart.adoption;
   }
 
   /**
@@ -321,7 +278,7 @@ export class Compute extends BaseCompute {
    * that were requested as part of the start.
    */
   get startCatalog(): ClusterCatalog | undefined {
-    return this.#startCatalog;
+    return this.#firstStart.catalog;
   }
 
   get unacknowledgedLsn(): Lsn | undefined {
@@ -400,23 +357,9 @@ export class Compute extends BaseCompute {
 
   async applyCatalog(catalog: CatalogSpec): Promise<ClusterCatalog> {
     const client = await this.sessions.open();
-    return this.#applyCatalog(client, catalog, false).finally(() => client.end());
-  }
-
-  /** Uses the default database, because the first client would otherwise build that database's caches itself. */
-  async #replacePasswords(catalog: CatalogSpec): Promise<ClusterCatalog | undefined> {
-    const client = await this.sessions.open(catalog.first?.databaseName).catch(() => this.sessions.open());
-    return replacePasswords(client, catalog).finally(() => void client.end().catch(() => {}));
-  }
-
-  async #applyCatalog(client: Client, catalog: CatalogSpec, areDatabasesClean: boolean): Promise<ClusterCatalog> {
-    if (this.spec.hasLogicalReplication) await allowReplication(client);
-    const found = await applyCatalog(client, catalog);
-    if (catalog.inheritedSecrets === undefined) return found;
-    if ((catalog.inheritedSecrets === 'all' || catalog.removesSamples) && !areDatabasesClean) {
-      await cleanDatabases(client, (database) => this.openSession(database), catalog.inheritedSecrets);
-    }
-    return { ...found, isolation: { lsn: await this.sessions.flushLsn(), passwords: [] } };
+    return applyBranchCatalog({ spec: this.spec, sessions: this.sessions }, client, catalog).finally(() =>
+      client.end(),
+    );
   }
 
   async changeCatalog(change: CatalogChange): Promise<ClusterCatalog> {
@@ -440,15 +383,6 @@ export class Compute extends BaseCompute {
     writePgSettings({ instanceDir: this.instanceDir, user: this.options.environment.user, pgSettings });
   }
 
-  async #assignSlots(own: readonly SubscriptionSlot[]): Promise<void> {
-    const connect = (database: string) =>
-      this.openSession(database).catch((error: unknown) =>
-        isMissingLocale(error) ? undefined : Promise.reject(error),
-      );
-    const client = await this.sessions.open();
-    await assignSlots(client, connect, own).finally(() => client.end());
-  }
-
   /**
    * Moves the durable end of the branch's WAL past the stored unlogged relations. A crash could otherwise revive rows
    * that clients have changed since, because their commits flush no WAL. A new directory begins with a new record.
@@ -456,11 +390,6 @@ export class Compute extends BaseCompute {
   async #outdateUnlogged(isKept: boolean): Promise<void> {
     if (isKept) await this.checkpoint();
     if (this.options.environment.ownWal === undefined) await this.writtenLsn();
-  }
-
-  async #grantOwnerRights(): Promise<void> {
-    const connect = (database: string) => this.openSession(database);
-    await grantOwnerPrivileges(await this.sessions.shared(), connect, this.options.environment.installation.pgVersion);
   }
 
   async #endJointCommits(): Promise<void> {
@@ -471,55 +400,8 @@ export class Compute extends BaseCompute {
     if (this.spec.rollsBackPrepared) await rollBackPrepared(client, open, this.spec.shard && COMMIT_PREFIX);
   }
 
-  async moveSequences(steps: number): Promise<void> {
-    for (const { name } of (await this.catalog()).databases) {
-      const client = await this.openSession(name);
-      await moveSequences(client, steps).finally(() => client.end());
-    }
-  }
-
-  async #leaveFollow(): Promise<void> {
-    const keepsTable = this.spec.keepsFollowState === true;
-    await dropFollowState(await this.sessions.shared(), (database) => this.openSession(database), keepsTable);
-  }
-
-  /**
-   * Adopts an imported cluster. Resolves to true if that has also removed all inherited credentials from its databases.
-   */
-  async #adopt(owner: RoleSpec): Promise<boolean> {
-    const { environment, log } = this.options;
-    const isCopy = this.spec.leavesFollow === 'physical';
-    const ownOwner = this.spec.catalog?.passwords.find(({ name }) => name === owner.name);
-    const report = await adoptCluster({
-      client: await this.sessions.shared(),
-      connect: (database) => this.sessions.open(database),
-      pgVersion: environment.installation.pgVersion,
-      owner: ownOwner ?? owner,
-      isCopy,
-      ...sourceSteps(this.spec.adoption ?? {}, owner.name, isCopy),
-    });
-    this.#adoption = report ?? { notes: [] };
-    const { notes } = this.#adoption;
-    if (notes.length > 0) log.info({ notes }, 'the adopted cluster differs from its original');
-    return isCopy && report !== undefined && ownOwner !== undefined;
-  }
-
-  /**
-   * Waits until the change that disabled the subscriptions is durable. To do so, it commits a WAL message, which
-   * returns only when a quorum of safekeepers has all earlier WAL. Call it before telling the control plane that the
-   * subscriptions are disabled, because the control plane does not repeat its request.
-   */
-  async #persistDisabledSubscriptions(subscriptions: readonly string[]): Promise<void> {
-    const client = await this.sessions.open();
-    try {
-      await client.query(`SELECT pg_logical_emit_message(true, 'strata', 'subscriptions are disabled')`);
-    } finally {
-      await client.end();
-    }
-    this.options.log.warn(
-      { subscriptions },
-      'subscriptions are disabled on this branch because the original branch still uses them',
-    );
+  moveSequences(steps: number): Promise<void> {
+    return moveAllSequences(this.sessions, steps);
   }
 
   /**
