@@ -2,8 +2,7 @@
  * The password of the platform's superuser on one endpoint. It is derived from the platform's `adminPassword`, which no
  * compute receives or accepts. Native code in a compute therefore learns nothing that opens another compute.
  *
- * The shim checks the password (shim/privileges/admin-login.c). pg_authid keeps a verifier of `adminPassword`, which
- * only the agents of releases up to 0.12 use.
+ * The shim checks the password (shim/privileges/admin-login.c). It ignores the verifier in pg_authid.
  */
 import { createHash, createHmac } from 'node:crypto';
 

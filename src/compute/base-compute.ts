@@ -196,10 +196,7 @@ export abstract class BaseCompute {
     return this.postgres.pid;
   }
 
-  /**
-   * Returns the counters of the compute's page cache, or undefined if the page map is missing or from an earlier
-   * release.
-   */
+  /** Returns the counters of the compute's page cache, or undefined if the page map is missing. */
   cacheUse(): CacheUse | undefined {
     return readCacheUse(this.pageMap);
   }

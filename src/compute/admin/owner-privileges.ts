@@ -7,7 +7,7 @@
  * platform.
  *
  * A cluster records its revision of these privileges in a custom setting of the owners' group. A cluster with an older
- * revision, from an earlier release or a point-in-time branch, gets the missing privileges at its next start.
+ * revision gets the missing privileges at its next start.
  */
 import type { LimitFunction } from 'p-limit';
 import { type Client, DatabaseError } from 'pg';

@@ -4,7 +4,7 @@ import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { createOwnerGroup, OWNER_ROLE_OPTIONS } from './admin.ts';
 import { repairGrantors } from './role-administration.ts';
 
-/** SQL that creates test roles as Strata 0.3.0 left them: the superuser is the grantor of every membership. */
+/** SQL that creates test roles. The superuser is the grantor of every membership. */
 const ROLES = `CREATE ROLE first ${OWNER_ROLE_OPTIONS}; CREATE ROLE second ${OWNER_ROLE_OPTIONS};
   CREATE ROLE payroll; CREATE ROLE lead; CREATE ROLE "Lea ""ver"; CREATE ROLE unmanaged;
   GRANT payroll TO first, lead WITH ADMIN OPTION; GRANT payroll, pg_monitor, unmanaged TO "Lea ""ver";

@@ -90,9 +90,9 @@ export async function letOwnersManageRoles(client: Client): Promise<void> {
 }
 
 /**
- * Repairs role memberships that owners cannot revoke, on Postgres 16 or later. Release 0.3.0 left the platform's
- * superuser as their grantor after an upgrade, an import or a schema copy. Each membership is granted again by an owner
- * that already has ADMIN on the role, so no role gains a privilege.
+ * Repairs role memberships that owners cannot revoke, on Postgres 16 or later. Their grantor is the platform's
+ * superuser. Each membership is granted again by an owner that already has ADMIN on the role, so no role gains a
+ * privilege.
  */
 export async function repairGrantors(client: Client): Promise<void> {
   for (const membership of await readPlatformGrants(client)) {

@@ -95,7 +95,7 @@ test("a deleted project's directory is removed only when no compute holds it", a
   assert(existsSync(other));
 });
 
-test('a start deletes empty directories, and the bases that an earlier release kept outside any group', async () => {
+test('a start deletes empty directories, and bases outside any group', async () => {
   const first = open('flat');
   const { base } = await first.attach(USER, 100, [fork(1, 10)], signal);
   base!.release();

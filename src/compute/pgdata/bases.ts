@@ -151,7 +151,6 @@ export class Bases {
     for (const entry of existsSync(options.directory) ? readdirSync(options.directory, { withFileTypes: true }) : []) {
       const path = join(options.directory, entry.name);
       const projectId = entry.isDirectory() ? GROUP_DIRECTORY.exec(entry.name)?.[1] : undefined;
-      // The bases of earlier releases are directly in the parent directory, and belong to no group.
       if (projectId === undefined) void this.#delete(path);
       else this.#tolerate(() => this.#load(path, projectId));
     }

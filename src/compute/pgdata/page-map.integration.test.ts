@@ -5,7 +5,6 @@ import { writeFileSync, writeSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
-import { crc32 } from 'node:zlib';
 import * as fc from 'fast-check';
 import {
   countPresentPages,
@@ -225,18 +224,6 @@ test('a wake verifies and resets all page states that are in use, in a page map 
 test('reusePageMap rejects a fixed-size page map if a growable one is required', () => {
   create([table]);
   assert.equal(reusePageMap(path, { timelineId: TIMELINE, grows: true }).kind, 'unusable');
-});
-
-test('a page map from an earlier release, which has no cache counters, can be reused', () => {
-  create([table]);
-  damage((bytes) => {
-    bytes.fill(0, 104, 112);
-    bytes.writeUInt32LE(0, 12);
-    const tableEnd = 128 + 2 * 48 + 16 * 4;
-    bytes.writeUInt32LE(crc32(bytes.subarray(0, tableEnd)), 12);
-  });
-  assert.equal(reusePageMap(path, { timelineId: TIMELINE }).kind, 'ready');
-  assert.equal(readCacheUse(path), undefined);
 });
 
 test('reusePageMap reports a corrupt or unsupported page map as unusable, with the reason', () => {

@@ -22,7 +22,7 @@
  *       80    16  timeline ID
  *       96     4  flags: 1 = files are created on first use, 2 = the map grows, 4 = system catalogs do not grow
  *      100     4  entry capacity with flag 2; otherwise zero
- *      104     8  offset of the usage block (128 bytes); 0 in maps of earlier versions, which never evict pages
+ *      104     8  offset of the usage block (128 bytes)
  *      112    16  ID of the base (base-files.ts); zero if there is no base
  *      128   48n  entries, one per segment file that had blocks at the start (with flag 1, also per empty file):
  *                   0 spc, 4 db, 8 rel, 12 fork, 16 segment: the key, u32 each
@@ -216,8 +216,8 @@ export interface PageMapHeader {
   /** The number of relation files that can still be added to the page map. */
   readonly furtherEntries: number;
   readonly namesOffset: number;
-  /** The offset in the page map of the cache's limit and counters. Undefined in page maps of earlier versions. */
-  readonly useOffset: number | undefined;
+  /** The offset in the page map of the cache's limit and counters. */
+  readonly useOffset: number;
   readonly entryCount: number;
   /** Undefined if the page map has no marks. */
   readonly marksOffset: number | undefined;
@@ -333,7 +333,7 @@ export function reusePageMap(
       return { kind: 'unusable', reason: 'it has too little room to grow' };
     resetNames(file, map);
     const pages = resetClaims(file, map);
-    if (map.useOffset !== undefined) writeUse(file, map.useOffset, pages, expected.lsn);
+    writeUse(file, map.useOffset, pages, expected.lsn);
     return { kind: 'ready', map };
   } catch (error) {
     return { kind: 'unusable', reason: (error as Error).message };
@@ -354,7 +354,7 @@ export function pageMapCrc(path: string): number {
     let crc = crc32(readAt(file, 0, HEADER_BYTES));
     crc = crc32(readAt(file, namesOffset, entryCount * 4), crc);
     if (marksOffset !== undefined) crc = crc32(readAt(file, marksOffset, entryCount), crc);
-    if (useOffset !== undefined) crc = crc32(readAt(file, useOffset, USE_BYTES), crc);
+    crc = crc32(readAt(file, useOffset, USE_BYTES), crc);
     for (const run of runsOfStates(entries)) scanStates(file, run, (states) => (crc = crc32(states, crc)));
     return crc;
   } finally {
@@ -470,7 +470,7 @@ export interface CacheUse {
   readonly writtenBeyond: number;
 }
 
-/** Reads the cache counters. Returns undefined if the page map is missing or from an earlier version. */
+/** Reads the cache counters. Returns undefined if the page map is missing. */
 export function readCacheUse(path: string): CacheUse | undefined {
   let file: number;
   try {
@@ -480,7 +480,6 @@ export function readCacheUse(path: string): CacheUse | undefined {
   }
   try {
     const offset = readLsn(readAt(file, USE_OFFSET, 8), 0);
-    if (offset === 0) return undefined;
     const bytes = readAt(file, offset, USE_BYTES);
     const misses = readLsn(bytes, 80);
     return {
@@ -523,7 +522,6 @@ export function writeLending(path: string, field: keyof typeof LENDING_OFFSETS, 
   const file = openSync(path, 'r+');
   try {
     const useOffset = readLsn(readAt(file, USE_OFFSET, 8), 0);
-    if (useOffset === 0) throw new Error(`the page map ${path} has no usage block`);
     writeAt(file, field === 'stampsLsn' ? bytes : bytes.subarray(0, 4), useOffset + LENDING_OFFSETS[field]);
   } finally {
     closeSync(file);
@@ -790,7 +788,7 @@ function readOpenPageMap(file: number, isWanted: (entry: EntrySummary) => boolea
     throw new Error(`its stored checksum is ${stored}, but the computed checksum is ${computed}`);
 
   const names = wordsOf(readAt(file, namesOffset, entryCount * 4));
-  const marksOffset = useOffset > 0 && readLsn(header, 56) > useOffset + USE_BYTES ? useOffset + USE_BYTES : undefined;
+  const marksOffset = readLsn(header, 56) > useOffset + USE_BYTES ? useOffset + USE_BYTES : undefined;
   const marks = marksOffset === undefined ? undefined : readAt(file, marksOffset, entryCount);
   const words = wordsOf(table);
   let at = HEADER_BYTES;
@@ -819,14 +817,14 @@ function readOpenPageMap(file: number, isWanted: (entry: EntrySummary) => boolea
   const timelineId = table.toString('hex', 80, 96);
   const baseId = table.toString('hex', BASE_ID_OFFSET, BASE_ID_OFFSET + 16);
   return {
-    startLsn: (useOffset > 0 && readLsn(readAt(file, useOffset + FETCH_LSN_OFFSET, 8), 0)) || readLsn(table, 16),
+    startLsn: readLsn(readAt(file, useOffset + FETCH_LSN_OFFSET, 8), 0) || readLsn(table, 16),
     timelineId,
     bootId: table.toString('hex', 64, 80),
     baseId: baseId === NO_BASE ? undefined : baseId,
     filesOnFirstUse: (table.readUInt32LE(FLAGS_OFFSET) & FLAG_FILES_ON_FIRST_USE) !== 0,
     furtherEntries: entryRoom - entryCount,
     namesOffset,
-    useOffset: useOffset === 0 ? undefined : useOffset,
+    useOffset,
     entryCount,
     marksOffset,
     entries,

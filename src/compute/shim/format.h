@@ -21,7 +21,7 @@
  *       80    16  timeline ID
  *       96     4  flags: 1 = files are created on first use, 2 = the map grows, 4 = system catalogs do not grow
  *      100     4  entry capacity with flag 2; otherwise zero
- *      104     8  offset of the usage block (128 bytes); 0 in maps of earlier versions, which never evict pages
+ *      104     8  offset of the usage block (128 bytes)
  *      112    16  ID of the base (base.c); zero if there is no base
  *      128   48n  entries, one per segment file that had blocks at the start (with flag 1, also per empty file):
  *                   0 spc, 4 db, 8 rel, 12 fork, 16 segment: the key, u32 each

@@ -126,7 +126,6 @@ export class Tuning {
     if (this.#start === undefined) return {};
     const { demand, host, buffersBytes } = this.#start;
     const current = { ...demand, size: this.#size };
-    // A replica of an earlier release could not follow a primary with more worker processes.
     const { all } = workersOf(demand, this.spec.isTuned ? host : { ...host, cpuCount: 1 });
     const { parallel, each } = workersOf(current, host);
     return {
@@ -142,7 +141,6 @@ export class Tuning {
   }
 }
 
-/** A control plane of an earlier release sends no minimum. */
 function sizeRangeOf(leastCu: number | undefined, greatestCu: number | undefined): SizeRange | undefined {
   return greatestCu === undefined ? undefined : { leastCu: leastCu ?? MIN_CU, greatestCu };
 }

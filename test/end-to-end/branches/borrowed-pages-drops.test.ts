@@ -92,7 +92,7 @@ async function branchWithDirtyTable({
 function pauseRemovals(isPaused: boolean): void {
   const pageMap = world.pageMapOf(root.primary);
   const file = openSync(pageMap, 'r+');
-  writeSync(file, Buffer.of(isPaused ? 0x80 : 0), 0, 1, readPageMap(pageMap).useOffset! + GROWING_OFFSET);
+  writeSync(file, Buffer.of(isPaused ? 0x80 : 0), 0, 1, readPageMap(pageMap).useOffset + GROWING_OFFSET);
   closeSync(file);
 }
 

@@ -38,7 +38,7 @@ struct client_slot {
 void deadlock_open(struct client_slot *own);
 void deadlock_identify(const char *payload);
 void deadlock_end_exchange(void);
-/* False for a router of release 0.7, which neither names its clients nor relays locks. */
+/* False until the router has named its client. */
 bool deadlock_knows_client(void);
 
 /* --- relay.c --- */

@@ -8,7 +8,7 @@
  * - A library's background worker that connects as a superuser becomes the database's owner, and cannot switch back.
  *   Only pg_cron's scheduler is exempt, because it runs no user code (owner.c).
  *
- * Nothing is stored, so this also covers databases that were imported or that an earlier release created.
+ * Nothing is stored, so this also covers databases that were imported.
  */
 #include <string.h>
 

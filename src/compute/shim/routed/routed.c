@@ -8,8 +8,6 @@
  *             If it has an age instead of a time, the shim responds with the i64 time.
  *   TIMEOUTS  The i32 milliseconds of the statement, idle in transaction, idle session and transaction timeouts.
  *             It precedes each ReadyForQuery, unless all are 0.
- *
- * A router of release 0.7 announces no exchange. Its backends keep their state to themselves.
  */
 #include <string.h>
 

@@ -206,10 +206,7 @@ void session_open(void)
 static void report_idle_end(char type, const char *body)
 {
 	static bool is_idle = true;
-	/*
-	 * Send ENDS_IDLE only to the plain connection pool, not to the shard router. The router does not need that message,
-	 * and the router of release 0.3.0 would mistake it for a reply.
-	 */
+	/* Send ENDS_IDLE only to the plain connection pool. The shard router does not need it. */
 	if (type == 'E' && is_idle && pq_is_reading_msg() && !guard_is_open())
 		channel_send(ENDS_IDLE, NULL, 0);
 	if (type != 'N' && type != 'A' && type != 'S')
