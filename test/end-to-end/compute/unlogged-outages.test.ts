@@ -107,3 +107,23 @@ test('unlogged rows survive a stop during an outage of the only safekeeper', slo
   await assertRows(platform, 2000);
   await assertStored(platform, 2000);
 });
+
+test('unlogged rows survive a stop during an outage of the pageserver', slow(), async (context) => {
+  const platform = await TestPlatform.start();
+  context.after(() => platform.destroy());
+  await platform.psql('CREATE UNLOGGED TABLE unused (n int); CREATE INDEX ON unused USING hash (n)');
+  // After a second suspend, the list of pages to prewarm lacks this index.
+  for (let round = 0; round < 2; round++) {
+    await platform.psql('SELECT 1');
+    await platform.cli(['endpoints', 'suspend', 'main']);
+  }
+  await platform.cli(['branches', 'create', 'dev']);
+  const dev = (await platform.cli(['connection-string', 'dev'])).stdout.trim();
+  // A suspend must fetch the pages of an index that has started empty, and was opened but not read.
+  await platform.psql(`EXPLAIN TABLE unused; ${CREATE}; ${fill(1, 300)}`, dev);
+  await restartInOutage(platform, / pageserver$/, () => Promise.resolve());
+  await assertRows(platform, 300, dev);
+  await assertStored(platform, 300, 'dev', dev);
+  const lookup = 'INSERT INTO unused VALUES (1); SET enable_seqscan = off; SELECT n FROM unused WHERE n = 1';
+  assert.equal(await platform.psql(lookup, dev), '1');
+});
