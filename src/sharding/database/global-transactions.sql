@@ -67,8 +67,8 @@ CREATE FUNCTION strata_shards.begin_global(is_exclusive boolean, is_home boolean
 RETURNS int LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
   DECLARE schema_id int;
   BEGIN
-    -- An exclusive transaction blocks all others while it waits. The deadlocks of the platform's own sessions, and of
-    -- a router of release 0.7, are not detected.
+    -- An exclusive transaction blocks all others while it waits. The deadlocks of the platform's own sessions are not
+    -- detected.
     IF may_wait IS NOT TRUE AND current_setting('lock_timeout') = '0' THEN
       PERFORM set_config('lock_timeout', '10s', true);
     END IF;
