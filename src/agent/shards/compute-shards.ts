@@ -19,8 +19,6 @@ import { LockWaits } from './lock-waits.ts';
 import { rangeText, ShardWork } from './shard-work.ts';
 
 const DRAIN_POLL_MS = 1;
-/** The pageserver treats a larger step back in the commit timestamps as a correction of the clock. */
-const START_WAIT_MAX_US = 10_000_000;
 const UNDEFINED_OBJECT = '42704';
 const LOCK_NOT_AVAILABLE = '55P03';
 /**
@@ -60,7 +58,7 @@ export class LocalComputeShards implements ComputeShards {
   async finishStart(endpointId: string, lastCommitUs?: number): Promise<void> {
     const { fence, session } = this.#shard(endpointId);
     const client = await session();
-    if (lastCommitUs !== undefined) await clockAfter(client, lastCommitUs, START_WAIT_MAX_US);
+    if (lastCommitUs !== undefined) await clockAfter(client, lastCommitUs);
     await upgrade(client);
     await continueSequences(client, fence.spec);
   }
