@@ -19,6 +19,7 @@ import {
   lsnForTimestamp,
   oldestRetainedState,
   resolveLsn,
+  rivalState,
   stateOfTime,
   timestampOfLsn,
 } from '../timeline/wal-search.ts';
@@ -196,6 +197,16 @@ test('after the clock is set back, an ambiguous time resolves to its later occur
   assert.deepEqual(at(99), { kind: 'past', lsn: START + 112 });
   assert.equal(timestampOfLsn(timeline.indexed, ahead.endLsn), 3710 * second);
   assert.equal(timestampOfLsn(timeline.indexed, between.endLsn), 105 * second);
+});
+
+test('a time has a rival state if its commit before the clock was set back is the closer one', () => {
+  const day = 86_400_000_000;
+  const timeline = new TestTimeline(START + 112, START);
+  const [first, second] = [100, 102, 106, 50, 40, 107, 465, 108].map((days) => timeline.add(64, days * day));
+  const rivalAt = (days: number) =>
+    rivalState(timeline.indexed, days * day, stateOfTime(timeline.indexed, days * day).lsn);
+  assert.deepEqual([101, 103].map(rivalAt), [first!.endLsn, second!.endLsn]);
+  assert.deepEqual([106.5, 107.5, 109, 500].map(rivalAt), [undefined, undefined, undefined, undefined]);
 });
 
 test('a commit on a clock that is far behind releases no history, and a clock that was ahead retains none', () => {

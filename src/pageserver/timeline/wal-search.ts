@@ -9,6 +9,7 @@ import { formatLsn } from '../../postgres/lsn.ts';
 import type { TimelineReader } from './timeline-access.ts';
 import {
   NO_TIME,
+  SET_BACK_US,
   WalIndexError,
   bucketOfChunkKey,
   chunkUpTo,
@@ -100,6 +101,21 @@ export function stateOfTime(timeline: IndexedTimeline, timeUs: number, headLsn?:
   if (kind !== 'present') return { kind, lsn };
   const { startLsn, horizonLsn = 0 } = ownerOf(timeline, lsn);
   return { kind, lsn: Math.max(lastCommitEnd(timeline, lsn), startLsn, horizonLsn) };
+}
+
+/**
+ * Returns a state from before the clock was set back, if its last commit is clearly closer to the time than that of
+ * `foundLsn`. The WAL then does not show whether the clock was ahead before the step, or behind after it.
+ */
+export function rivalState(timeline: IndexedTimeline, timeUs: number, foundLsn: Lsn): Lsn | undefined {
+  const { latestUs: foundUs, setBackLsn } = clockAt(timeline, foundLsn);
+  for (let stepLsn = setBackLsn; stepLsn > (ownerOf(timeline, stepLsn + 1).horizonLsn ?? 0);) {
+    const { endLsn } = resolveLsn(timeline, stepLsn);
+    const { kind, lsn } = stateOfTime(timeline, timeUs, endLsn);
+    if (kind === 'present' && clockAt(timeline, lsn).latestUs >= foundUs + SET_BACK_US) return lsn;
+    stepLsn = clockAt(timeline, endLsn).setBackLsn;
+  }
+  return undefined;
 }
 
 /**

@@ -1,8 +1,10 @@
 /** The RPC methods that wait for an LSN, or find one by position or by time. */
 import type { LsnForTimestamp, ResolvedLsn } from '../../../api/pageserver.ts';
+import { StrataError } from '../../../base/errors.ts';
 import type { RpcContext, RpcReply } from '../../../base/net/rpc.ts';
+import { formatLsn } from '../../../postgres/lsn.ts';
 import { openSince } from '../open-transactions.ts';
-import { lastCommitEnd, lsnForTimestamp, stateOfTime, timestampOfLsn } from '../../timeline/wal-search.ts';
+import { lastCommitEnd, lsnForTimestamp, rivalState, stateOfTime, timestampOfLsn } from '../../timeline/wal-search.ts';
 import { Indexed } from '../../timeline/indexed-timeline.ts';
 import { timeGone } from '../../timeline/retention.ts';
 
@@ -31,11 +33,16 @@ export function lsnMethods({ timelines, repairing }: MethodContext) {
       const { timelineId, timestampUs, includesPrepared } = params;
       const timeline = timelines.get(timelineId);
       const search = includesPrepared === true ? lsnForTimestamp : stateOfTime;
-      const result: LsnForTimestamp = await repairing(() =>
-        search(new Indexed(timeline), timestampUs - UNIX_TO_POSTGRES_EPOCH_US),
-      );
+      const timeUs = timestampUs - UNIX_TO_POSTGRES_EPOCH_US;
+      const result: LsnForTimestamp = await repairing(() => search(new Indexed(timeline), timeUs));
       if (result.lsn < timeline.oldestLsn || (result.kind === 'past' && timeline.oldestHorizon !== undefined)) {
         throw timeGone(timelineId, timestampUs / 1000, timeline.oldestLsn, timeline.oldestHorizon);
+      }
+      const rivalLsn = await repairing(() => rivalState(new Indexed(timeline), timeUs, result.lsn));
+      if (rivalLsn !== undefined) {
+        const problem = `time ${new Date(timestampUs / 1000).toISOString()} occurred twice, because a clock was set back`;
+        const states = `${formatLsn(rivalLsn)} for the first occurrence, or ${formatLsn(result.lsn)} for the second`;
+        throw new StrataError('bad-request', `${problem}: specify LSN ${states}`);
       }
       return { result };
     },
