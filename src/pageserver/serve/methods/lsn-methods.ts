@@ -40,7 +40,8 @@ export function lsnMethods({ timelines, repairing }: MethodContext) {
       }
       const rivalLsn = await repairing(() => rivalState(new Indexed(timeline), timeUs, result.lsn));
       if (rivalLsn !== undefined) {
-        const problem = `time ${new Date(timestampUs / 1000).toISOString()} occurred twice, because a clock was set back`;
+        const time = new Date(timestampUs / 1000).toISOString();
+        const problem = `time ${time} occurred twice, because a clock was set back`;
         const states = `${formatLsn(rivalLsn)} for the first occurrence, or ${formatLsn(result.lsn)} for the second`;
         throw new StrataError('bad-request', `${problem}: specify LSN ${states}`);
       }
