@@ -518,10 +518,22 @@ export class LocalComputes implements ComputeLifecycle {
   async activity(endpointId: string, jobsDatabase?: string): Promise<ActivitySample> {
     const compute = this.require(endpointId);
     const jobs = jobsDatabase ? await readDueJobs(compute, jobsDatabase) : undefined;
+    const hasUnstorableRows = compute instanceof Compute && (await this.#hasUnstorableRows(compute));
+    const sample = await compute.activity().catch((error: unknown) => {
+      // On a full disk, Postgres may fail to read its catalogs. Report the rows all the same, and assume a client.
+      if (!hasUnstorableRows) throw error;
+      return { clientCount: 1, subscriptionNames: [], autovacuumWorkerCount: 0 };
+    });
+    return { ...sample, ...(jobs && { jobs }), ...(hasUnstorableRows && { hasUnstorableRows }) };
+  }
+
+  async #hasUnstorableRows(compute: Compute): Promise<boolean> {
+    // Postgres crashes if it cannot write its shutdown checkpoint, and a crash empties the unlogged tables.
+    const { freeBytes, requiredBytes } = readDiskSpace(this.#options.directory.computesDir);
+    const lacksRoom = freeBytes < requiredBytes / 8;
     // A single machine can hold the rows for the next start. In a cluster, that start can be on another host.
-    const isInCluster = this.#options.clusterStorage !== undefined;
-    const hasUnstorableRows = isInCluster && compute instanceof Compute && (await compute.hasUnstorableRows());
-    return { ...(await compute.activity()), ...(jobs && { jobs }), ...(hasUnstorableRows && { hasUnstorableRows }) };
+    const isCutOff = this.#options.clusterStorage !== undefined && compute.isWalBlocked;
+    return (lacksRoom || isCutOff) && compute.localRelations.hasUnlogged();
   }
 
   async maintain(endpointId: string, idleSinceMs: number): Promise<boolean> {

@@ -520,7 +520,7 @@ export interface ActivitySample {
   readonly lastVisitMs?: number;
   /** Present on request. */
   readonly jobs?: DueJobs;
-  /** Set in a cluster while a suspend could not store the unlogged tables, because storage accepts no WAL. */
+  /** Set while a suspend could lose the unlogged rows: the disk is full, or a cluster's storage accepts no WAL. */
   readonly hasUnstorableRows?: true;
 }
 

@@ -285,9 +285,9 @@ export class Compute extends BaseCompute {
     return this.#wal.proposer?.unacknowledgedLsn;
   }
 
-  /** Resolves to true if there are unlogged relations, and storage is known to accept no WAL. */
-  async hasUnstorableRows(): Promise<boolean> {
-    return this.#wal.proposer?.isBlocked === true && this.localRelations.hasUnlogged();
+  /** True if storage is known to accept no WAL. */
+  get isWalBlocked(): boolean {
+    return this.#wal.proposer?.isBlocked === true;
   }
 
   /** Returns the end of the WAL that Postgres has flushed, whether or not the safekeepers have it. */
@@ -956,7 +956,7 @@ async function prepareDirectory(
     writeDataDirectory(target, basebackup, installation.fullVersion),
   );
   try {
-    if (held !== undefined) await placeHeld(held, instanceDir);
+    if (held !== undefined) await placeHeld(held, instanceDir, user);
   } catch (error) {
     base?.release();
     throw error;

@@ -14,7 +14,7 @@
  * therefore follows the rules of a mark in consensus/own-copy.ts.
  */
 import { existsSync, mkdirSync, readFileSync, renameSync, statSync } from 'node:fs';
-import { link, rename, rm } from 'node:fs/promises';
+import { lchown, link, rename, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { crc32 } from 'node:zlib';
 import { replaceFile, syncDirectory } from '../../base/disk/durable-file.ts';
@@ -29,6 +29,7 @@ import { listIfExists } from '../pgdata/cache.ts';
 import { PAGE_MAP_FILE } from '../pgdata/cache-manifest.ts';
 import { checksumFileOf } from '../pgdata/page-checksums.ts';
 import { markLocalPages } from '../pgdata/page-map.ts';
+import type { UnixUser } from '../process/installation.ts';
 import { appendLocalWal } from './own-wal.ts';
 import type { UnstoredFiles } from './unlogged-pages.ts';
 
@@ -134,11 +135,15 @@ export class HeldUnlogged {
 }
 
 /** Gives a new compute's directory the held pages. The files are linked, so that a failed start loses nothing. */
-export async function placeHeld({ directory, files, pgVersion }: HeldRelations, instanceDir: string): Promise<void> {
+export async function placeHeld(held: HeldRelations, instanceDir: string, user: UnixUser | undefined): Promise<void> {
+  const { directory, files, pgVersion } = held;
   for (const path of files.flatMap((file) => pathsOf(file, pgVersion))) {
     const [from, to] = [join(directory, path), join(instanceDir, path)];
+    if (!existsSync(from)) continue;
     // Some file systems do not support hard links.
-    if (existsSync(from)) await link(from, to).catch(() => renameSync(from, to));
+    await link(from, to).catch(() => renameSync(from, to));
+    // A copy of the data directory may have given the file another owner.
+    if (user !== undefined) await lchown(to, user.uid, user.gid);
   }
   const rangesByPath = new Map(files.map((file) => [relationSegmentPath(file, pgVersion), file.ranges]));
   const rangesOf = (file: RelationFile) => rangesByPath.get(relationSegmentPath(file, pgVersion)) ?? [];

@@ -230,17 +230,18 @@ export class EndpointLifecycle {
 
   /**
    * Call before a suspend that a user has requested. In a cluster, the endpoint could wake on another host, without the
-   * unlogged rows that the suspend could not store.
+   * unlogged rows that the suspend could not store. On a full disk, Postgres could fail to write them.
    */
   async refuseUnstorable({ id }: EndpointRow): Promise<void> {
-    if (this.gateways === undefined || this.#running(id) === undefined) return;
+    const isAlone = this.gateways === undefined;
+    if ((isAlone && this.#context.disk?.level !== 'exhausted') || this.#running(id) === undefined) return;
     const sample = await within(SAMPLE_TIMEOUT_MS, this.#context.computes.activity(id)).catch(() => undefined);
     if (sample?.hasUnstorableRows !== true) return;
-    throw new StrataError(
-      'unavailable',
-      `endpoint ${id} was not stopped, because storage cannot accept its unlogged tables: ` +
-        'check the safekeepers and pageservers with "strata cluster status", and try again',
-    );
+    const problem = `endpoint ${id} was not stopped, because storage cannot accept its unlogged tables`;
+    const step = isAlone
+      ? 'free disk space'
+      : 'check the disks, safekeepers and pageservers with "strata cluster status"';
+    throw new StrataError('unavailable', `${problem}: ${step}, and try again`);
   }
 
   /** Suspends the compute in the background. */

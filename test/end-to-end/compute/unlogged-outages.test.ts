@@ -71,6 +71,8 @@ test('unlogged rows survive a suspend on a full disk', { skip: !canMount() && 'c
   await platform.cli(['branches', 'delete', 'dev', '--yes']);
   await waitUntil(() => inComputes(platform, 'unlogged/*').length < 2, 'the deleted branch has freed its space');
   await platform.stop();
+  // A copy of the data directory by root has this effect.
+  execFileSync('chown', ['-R', 'root:', ...inComputes(platform, 'unlogged')]);
   await platform.start();
   await assertRows(platform, 9000);
 
@@ -84,6 +86,19 @@ test('unlogged rows survive a suspend on a full disk', { skip: !canMount() && 'c
   const uri = (await platform.cli(['connection-string', 'main'])).stdout.trim();
   await assertRows(platform, 9000, uri);
   await assertStored(platform, 9000, 'main', uri);
+});
+
+test('unlogged rows prevent a suspend without one free byte', slow(!canMount() && 'cannot mount'), async (context) => {
+  const disk = mount(600);
+  const platform = await TestPlatform.start({ dataDir: join(disk, 'data') });
+  context.after(() => platform.destroy().finally(() => unmount(disk)));
+  await platform.psql(`${CREATE}; ${fill(1, 9000)}`);
+  const ballast = join(disk, 'ballast');
+  assert.throws(() => execFileSync('dd', ['if=/dev/zero', `of=${ballast}`, 'bs=1M'], { stdio: 'ignore' }));
+  await assert.rejects(platform.cli(['endpoints', 'suspend', 'main']), /cannot accept its unlogged tables: free disk/);
+  rmSync(ballast);
+  await waitUntil(async () => (await fetch(`http://127.0.0.1:${platform.httpPort}/health`)).ok, 'the disk has room');
+  await assertStored(platform, 9000);
 });
 
 test('unlogged rows survive a stop without a quorum, also if a replica starts first', async (context) => {
