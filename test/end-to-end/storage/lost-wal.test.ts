@@ -44,6 +44,8 @@ interface Status {
 describe('WAL is rebuilt after safekeepers lose their disks', () => {
   let platform: TestPlatform;
   let rows = 0;
+  /** The end of the last `write`. Storage learns of a commit only some time after the client. */
+  let writtenLsn = 0;
 
   before(async () => {
     platform = await TestPlatform.start({ args: QUORUM, env: { STRATA_TEST_OFFLOAD_SECONDS: '1' } });
@@ -58,6 +60,7 @@ describe('WAL is rebuilt after safekeepers lose their disks', () => {
       `INSERT INTO kept SELECT n, repeat('x', 500) FROM generate_series(${rows + 1}, ${rows + count}) AS n`,
     );
     rows += count;
+    writtenLsn = await walEnd();
   }
 
   async function assertAllThere(): Promise<void> {
@@ -106,7 +109,7 @@ describe('WAL is rebuilt after safekeepers lose their disks', () => {
     const { tenantId } = (await safekeeper.list()).find((each) => each.timelineId === timelineId)!;
     const isDone = async (): Promise<boolean> => {
       const status = await safekeeper.status(tenantId, timelineId);
-      return status.offloadedLsn === status.commitLsn;
+      return status.commitLsn >= writtenLsn && status.offloadedLsn === status.commitLsn;
     };
     await waitUntil(isDone, 'the WAL is offloaded', 60_000);
     await close();
@@ -115,8 +118,7 @@ describe('WAL is rebuilt after safekeepers lose their disks', () => {
   /** Waits until all layers are in the object store. */
   async function uploaded(): Promise<void> {
     const { timelineId, pageserver, close } = await services();
-    const { commitLsn } = await pageserver.timelineStatus(timelineId);
-    await pageserver.waitLsn(timelineId, commitLsn ?? 0, 10_000);
+    await pageserver.waitLsn(timelineId, writtenLsn, 30_000);
     const { lastRecordLsn } = await pageserver.timelineStatus(timelineId);
     await pageserver.flush(timelineId);
     const isDone = async (): Promise<boolean> =>
