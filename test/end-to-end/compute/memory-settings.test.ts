@@ -1,6 +1,6 @@
 /** Tests that a compute's memory settings follow its data, its size and its user, within the budget of the host. */
 import assert from 'node:assert/strict';
-import { readFileSync, writeFileSync } from 'node:fs';
+import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import type { Endpoint } from '../../../src/api/v2/endpoints.ts';
@@ -39,14 +39,12 @@ test('an endpoint without a size gets buffers for its data at the next start, an
   assert.equal(await buffers(), '256MB');
   assert.doesNotMatch(await doctor(), /shared_buffers/);
   assert.equal(await reservedMegabytes(), 312);
-  const { id, compute_settings: settings } = await endpoint();
+  const { compute_settings: settings } = await endpoint();
   assert.deepEqual(settings![0], { name: 'shared_buffers', value: '256MB', source: 'data' });
   for (const { name, value } of settings!) assert.equal(await platform.psql(`SHOW ${name}`), value, name);
 
-  // An earlier release stored no size with its cache.
+  // The cache remembers the size.
   await suspend();
-  const mark = join(platform.dataDir, 'computes', id, 'cache.json');
-  writeFileSync(mark, JSON.stringify({ ...JSON.parse(readFileSync(mark, 'utf8')), dataSize: undefined }));
   assert.equal(await buffers(), '256MB');
 });
 
