@@ -4,13 +4,12 @@ import { after, before, describe, test } from 'node:test';
 import { ON_SHARDS } from '../../../src/api/access/branch-rules.ts';
 import type { MergeAnswer } from '../../../src/api/v2/merges.ts';
 import type { ShardList } from '../../../src/api/v2/shards.ts';
-import { slow } from '../../extent.ts';
 import { COLUMNS, conflictsOf, valueOnAll } from './merge-checks.ts';
 import { type Project, TwinProjects } from './twin-projects.ts';
 
 let twins: TwinProjects;
 
-describe('a merge into a sharded branch', slow(), () => {
+describe('a merge into a sharded branch', () => {
   before(async () => {
     twins = await TwinProjects.start();
     await twins.createTables();
