@@ -146,8 +146,10 @@ function describeRunaways(title: string, user: UnixUser | undefined): void {
 
     test('a huge sort is stopped, and the branch writes again when its temporary files are gone', () =>
       runaway('sort', async ({ uri }) => {
-        const rows = "SELECT i, repeat('x', 1000) || i AS s FROM (SELECT generate_series(1, 1e9::int) AS i) AS numbers";
-        await assert.rejects(platform.psql(`${rows} ORDER BY i DESC`, uri), STOPPED);
+        // As in `forever`, there is a pause after each 2 MB.
+        const sort = `SELECT i, repeat('x', 1000) || i FROM (SELECT generate_series(1, 1e9::int) AS i) AS numbers
+          WHERE i % 2000 > 0 OR pg_sleep(0.02) IS NOT NULL ORDER BY i DESC`;
+        await assert.rejects(platform.psql(sort, uri), STOPPED);
         await waitUntil(async () => (await stopped()).length === 0, 'the block is lifted');
         await platform.psql('INSERT INTO t VALUES (1)', uri);
       }));
