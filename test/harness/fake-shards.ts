@@ -64,7 +64,7 @@ export class FakeShards implements ComputeShards {
     return 2;
   }
 
-  async finishStart(endpointId: string, lastCommitUs?: number): Promise<void> {
+  async finishStart(endpointId: string, lastCommitUs?: number): Promise<undefined> {
     this.awaitedUs.set(`start ${endpointId}`, lastCommitUs);
   }
 

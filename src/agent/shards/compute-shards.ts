@@ -55,12 +55,17 @@ export class LocalComputeShards implements ComputeShards {
     return this.#inSession(endpointId, database, uninstall);
   }
 
-  async finishStart(endpointId: string, lastCommitUs?: number): Promise<void> {
+  async finishStart(endpointId: string, lastCommitUs?: number): Promise<string | undefined> {
     const { fence, session } = this.#shard(endpointId);
-    const client = await session();
-    if (lastCommitUs !== undefined) await clockAfter(client, lastCommitUs);
-    await upgrade(client);
-    await continueSequences(client, fence.spec);
+    if (lastCommitUs !== undefined) await clockAfter(await session(), lastCommitUs);
+    try {
+      const client = await session();
+      await upgrade(client);
+      await continueSequences(client, fence.spec);
+      return undefined;
+    } catch (error) {
+      return (error as Error).message;
+    }
   }
 
   referenceCopies(endpointId: string): Promise<ReferenceCopies> {

@@ -28,8 +28,10 @@ export interface ComputeShards {
    *
    * It first waits until the shard's clock is past `lastCommitUs`. The previous primary may have run on a host whose
    * clock is ahead, and a copy at a time needs the shard's commit timestamps in order.
+   *
+   * Rejects if the wait fails. If a later step fails, resolves to its error message.
    */
-  finishStart(endpointId: string, lastCommitUs?: number): Promise<void>;
+  finishStart(endpointId: string, lastCommitUs?: number): Promise<string | undefined>;
   /**
    * Reads the checksums of the reference tables on a shard's primary. First waits for the two-phase commits in progress
    * to finish.

@@ -22,6 +22,7 @@ import {
   layoutsOf,
   servingShards,
   shardsGone,
+  uncertainPeriodAt,
 } from '../metadata/shard-layouts.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import {
@@ -211,7 +212,13 @@ export class ShardCuts {
   }
 
   async #atTime(home: BranchRow, found: PointInHistory, timeUs: number): Promise<CopyPoint> {
-    const { metadata } = this.#context;
+    const { metadata, config } = this.#context;
+    const period = config.hasStandbys && uncertainPeriodAt(metadata, found.keeper.timeline_id, timeUs);
+    if (period) {
+      const [time, start, end] = [timeUs, period.startUs, period.endUs].map(formatTimestampUs);
+      const problem = `the shards of ${time} are unknown, because they changed around then and clocks can differ`;
+      throw new StrataError('bad-request', `${problem}: specify a time before ${start} or after ${end}`);
+    }
     const { layout, endLsns, endUs } = layoutAt(metadata, found.keeper.timeline_id, timeUs, found.lsn);
     const point = await this.#withinLayout(home, found, endLsns[HOME_SHARD], endUs);
     if (layout === undefined) return point;

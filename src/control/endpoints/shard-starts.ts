@@ -15,7 +15,7 @@ import type { ShardEndpoints } from './shard-endpoints.ts';
 
 const DECISION_TIMEOUT_MS = 30_000;
 const DECISION_POLL_MS = 50;
-const LAST_COMMIT_TIMEOUT_MS = 2000;
+const LAST_COMMIT_TIMEOUT_MS = 20_000;
 
 type WithCompute = <T>(branch: BranchRow, use: (endpoint: EndpointRow) => Promise<T>) => Promise<T>;
 
@@ -114,19 +114,16 @@ export class ShardStarts {
     const lastCommitUs = await this.#lastCommitUs(branch, async (id) => (await storage.status(id)).newestLsn);
     // Only log a failure to upgrade the shard's schema: the shard works without the upgrade, and its next start repeats
     // it.
-    await computeShards
-      .finishStart(endpointId, lastCommitUs)
-      .catch((error: unknown) => log.warn({ endpointId, err: error }, 'could not upgrade the schema of a shard'));
+    const problem = await computeShards.finishStart(endpointId, lastCommitUs);
+    if (problem) log.warn({ endpointId, problem }, 'could not upgrade the schema of a shard');
   }
 
-  /** Returns undefined if the pageserver does not respond, because a running shard must work without it. */
-  #lastCommitUs({ timeline_id: id }: BranchRow, lsnOf: (id: string) => Promise<Lsn>): Promise<number | undefined> {
-    const { storage, log } = this.#context;
+  /** Returns the time that a shard's clock must pass. On a single machine, all shards have the same clock. */
+  async #lastCommitUs({ timeline_id: id }: BranchRow, lsnOf: (id: string) => Promise<Lsn>) {
+    const { storage, config } = this.#context;
+    if (config.hasStandbys !== true) return undefined;
     const time = lsnOf(id).then((lsn) => storage.timestampOfLsn(id, lsn));
-    return within(LAST_COMMIT_TIMEOUT_MS, time, 'reading the time of the last commit').catch((error: unknown) => {
-      log.warn({ timelineId: id, err: error }, "could not read the time of a shard's last commit");
-      return undefined;
-    });
+    return within(LAST_COMMIT_TIMEOUT_MS, time, "reading the time of a shard's last commit from the pageserver");
   }
 
   async #finishAllPrepared(home: BranchRow, endpointId: string): Promise<void> {

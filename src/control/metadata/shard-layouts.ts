@@ -5,7 +5,7 @@
  * Every other shard is a hidden branch whose `holder` is that timeline. It is marked as deleted while it serves no
  * clients: after an undo, in a snapshot, and while its home branch is deleted.
  */
-import type { BucketRange, ShardSpec } from '../../api/shards/layout.ts';
+import { type BucketRange, CLOCK_DIFFERENCE_MAX_US, type ShardSpec } from '../../api/shards/layout.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { db, lit, type Parameter, prepared } from './query.ts';
@@ -32,7 +32,7 @@ export interface Layout {
   readonly commitUs?: number | undefined;
   /**
    * The heads of the shards at the switch, or the branch points of a copy. No earlier layout applies beyond these LSNs.
-   * Undefined if an earlier release has stored the layout.
+   * Undefined if they were not recorded (`uncertainPeriodAt`).
    */
   readonly switchLsns?: ShardLsns | undefined;
   /**
@@ -96,23 +96,46 @@ export function layoutsOf(metadata: Metadata, timelineId: string): Layout[] {
 export function layoutAt(metadata: Metadata, timelineId: string, timeUs: number, homeLsn: Lsn): PastLayout {
   const endLsns: Record<string, Lsn> = {};
   let endUs = Infinity;
-  let layouts = layoutsOf(metadata, timelineId);
-  if (layouts.length === 0) return { layout: undefined, endLsns, endUs };
-  while (layouts.length > 0) {
-    for (const layout of layouts) {
-      const { shards, switchLsns = {} } = layout;
-      // Without other shards, the LSN of the home shard shows that the switch has happened, whatever the clocks say.
-      const isSwitched = shards.length <= 1 && homeLsn > (switchLsns[HOME_SHARD] ?? Infinity);
-      if (isSwitched || startUsOf(layout) <= timeUs) return { layout, endLsns, endUs };
-      for (const [name, lsn] of Object.entries(switchLsns)) endLsns[name] = Math.min(lsn, endLsns[name] ?? lsn);
-      endUs = Math.min(endUs, startUsOf(layout));
-    }
+  let isAllKept = true;
+  for (const layout of layoutHistory(metadata, timelineId)) {
+    const { shards, switchLsns = {} } = layout;
+    // Without other shards, the LSN of the home shard shows that the switch has happened, whatever the clocks say.
+    const isSwitched = shards.length <= 1 && homeLsn > (switchLsns[HOME_SHARD] ?? Infinity);
+    if (isSwitched || startUsOf(layout) <= timeUs) return { layout, endLsns, endUs };
+    for (const [name, lsn] of Object.entries(switchLsns)) endLsns[name] = Math.min(lsn, endLsns[name] ?? lsn);
+    endUs = Math.min(endUs, startUsOf(layout));
+    isAllKept = layout.sourceTimelineId === null && layout.version === 1;
+  }
+  if (!isAllKept) throw shardsGone(timeUs);
+  return { layout: undefined, endLsns, endUs };
+}
+
+/**
+ * Returns the period around `timeUs` in which the layout cannot be determined if the hosts' clocks differ, or undefined
+ * if there is none. Such periods surround the switches that have no LSNs. Both ends are safe times.
+ */
+export function uncertainPeriodAt(metadata: Metadata, timelineId: string, timeUs: number) {
+  const periods: { startUs: number; endUs: number }[] = [];
+  for (const { switchLsns, sinceUs, sourceTimelineId } of layoutHistory(metadata, timelineId)) {
+    if (switchLsns !== undefined) continue;
+    const startUs = sinceUs - CLOCK_DIFFERENCE_MAX_US;
+    // A copy moves no rows, so its own layout applies from its creation.
+    const endUs = sourceTimelineId === null ? sinceUs + CLOCK_DIFFERENCE_MAX_US : sinceUs;
+    const later = periods.at(-1);
+    if (later === undefined || later.startUs >= endUs) periods.push({ startUs, endUs });
+    else Object.assign(later, { startUs: Math.min(later.startUs, startUs), endUs: Math.max(later.endUs, endUs) });
+  }
+  return periods.find(({ startUs, endUs }) => startUs < timeUs && timeUs < endUs);
+}
+
+/** Yields the retained layouts of the timeline and of those from which it was copied, newest first. */
+function* layoutHistory(metadata: Metadata, timelineId: string): Generator<Layout> {
+  for (let layouts = layoutsOf(metadata, timelineId); layouts.length > 0;) {
+    yield* layouts;
     const { sourceTimelineId: sourceId, version } = layouts.at(-1)!;
-    if (sourceId === null && version === 1) return { layout: undefined, endLsns, endUs };
     // The source's later layouts are not in the history of the copy.
     layouts = sourceId === null ? [] : layoutsOf(metadata, sourceId).filter((each) => each.version <= version);
   }
-  throw shardsGone(timeUs);
 }
 
 /** Returns the first commit timestamp to which the layout applies. */

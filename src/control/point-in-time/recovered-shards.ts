@@ -10,7 +10,7 @@ import { type MergeRecord, startedMerges } from '../branches/merge-records.ts';
 import { formatTimestampUs } from '../core/timestamps.ts';
 import type { BranchRow, Metadata } from '../metadata/metadata.ts';
 import { Settings } from '../metadata/settings.ts';
-import { lastLayout, servingShards, startUsOf } from '../metadata/shard-layouts.ts';
+import { lastLayout, servingShards, startUsOf, uncertainPeriodAt } from '../metadata/shard-layouts.ts';
 import { restoreBranch } from './restores.ts';
 
 export interface UnalignedBranch {
@@ -58,6 +58,7 @@ async function alignBranch(parts: BranchParts, { branchId, completeAtMs, isMergi
   const isAhead = home !== undefined && (await hasChangedAfter(parts, home, timeUs));
   if (isAhead && isMerging) timeUs = await beforeStartedMergesUs(parts, home, timeUs);
   if (isAhead && isClosed()) {
+    if (context.config.hasStandbys) timeUs = uncertainPeriodAt(metadata, home.timeline_id, timeUs)?.startUs ?? timeUs;
     await restoreBranch(parts, home.project_id, branchId, {
       source_branch_id: branchId,
       source_timestamp: formatTimestampUs(timeUs),

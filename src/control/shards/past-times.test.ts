@@ -9,6 +9,7 @@ import { formatTimestampUs } from '../core/timestamps.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { db } from '../metadata/query.ts';
 import { branchOfShard, currentLayout, isShard, shardNameOf } from '../metadata/shard-layouts.ts';
+import { setUnalignedBranches, unalignedBranches } from '../point-in-time/recovered-shards.ts';
 
 const BUCKETS = Array.from({ length: 16 }, (_, index) => index * 256);
 const HOUR_MS = 3_600_000;
@@ -168,15 +169,51 @@ async function splitBehind(world: World, behindMs: number) {
   await shop.split('s1');
   const laterLsn = world.storage.commit(timelineId, (splitAtMs - behindMs) * 1000);
   const timestamp = formatTimestampUs((splitAtMs - behindMs) * 1000);
-  return { switchLsn, laterLsn, find: () => world.control.branches.shardCuts.find(shop.row(), { timestamp }) };
+  const find = () => world.control.branches.shardCuts.find(shop.row(), { timestamp });
+  return { shop, switchLsn, laterLsn, find };
 }
 
-test('a layout of an earlier release has no LSNs, so only the time decides', async () => {
+const forgetLsns = (world: World) =>
+  world.metadata.run(db.updateTable('shard_layouts').set({ switch_lsns: null, commit_us: null }));
+
+test('on a single machine, the time alone selects a layout that has no LSNs', async () => {
   await using world = new World();
   const { switchLsn, laterLsn, find } = await splitBehind(world, 450);
   assert.equal((await find()).lsn, switchLsn);
-  world.metadata.run(db.updateTable('shard_layouts').set({ switch_lsns: null, commit_us: null }));
+  forgetLsns(world);
   assert.partialDeepStrictEqual(await find(), { lsn: laterLsn, cut: { points: [] } });
+});
+
+test('a cluster rejects the times around switches that have no LSNs, and names the safe ones', async () => {
+  await using world = new World({ hasStandbys: true });
+  const { shop, find } = await splitBehind(world, 450);
+  world.nowMs += 180_000;
+  await shop.split('s1');
+  world.nowMs += HOUR_MS;
+  forgetLsns(world);
+  const { message } = await find().then(
+    () => assert.fail('the time is accepted'),
+    (error: Error) => error,
+  );
+  const [, before, after] = /specify a time before (\S+) or after (\S+)$/.exec(message)!;
+  assert.equal(Math.round((Date.parse(after!) - Date.parse(before!)) / 60_000), 7);
+  const shardCount = async (timestamp?: string) =>
+    (await world.control.branches.shardCuts.find(shop.row(), { timestamp })).cut!.layout.shards.length;
+  assert.deepEqual([await shardCount(before), await shardCount(after)], [1, 3]);
+});
+
+test('a recovered cluster aligns its shards before a switch that has no LSNs', async () => {
+  await using world = new World({ hasStandbys: true });
+  const { shop } = await splitBehind(world, 450);
+  const { metadata, control } = world;
+  const endpointIds = control.endpoints.records.ofBranch(shop.row().id).map(({ id }) => id);
+  for (const id of endpointIds) metadata.update('endpoints', id, { disabled: 1 });
+  setUnalignedBranches(metadata, [{ branchId: shop.row().id, completeAtMs: world.nowMs + 1000, endpointIds }]);
+  world.storage.commit(shop.row().timeline_id, (world.nowMs += 2000) * 1000);
+  forgetLsns(world);
+  await control.recover();
+  assert.deepEqual(unalignedBranches(metadata), []);
+  assert.equal(currentLayout(metadata, shop.row())!.shards.length, 1);
 });
 
 test('a time is rejected if a clock was set back after a split', async () => {
@@ -192,7 +229,7 @@ test('a time is rejected if the end of its layout is no longer kept', async () =
 });
 
 test("a shard that starts waits for the home shard's decision and its own last commit on its clock", async () => {
-  await using world = new World();
+  await using world = new World({ hasStandbys: true });
   const shop = await shardedShop(world, 's1');
   const [{ timeline_id: timelineId }, writerId] = [shop.shards()[0]!, shop.writerIds()[0]!];
   world.storage.commit(shop.row().timeline_id, 700);
@@ -203,4 +240,23 @@ test("a shard that starts waits for the home shard's decision and its own last c
   await world.control.endpoints.lifecycle.wake(writerId);
   const { awaitedUs } = world.shards;
   assert.deepEqual([awaitedUs.get('commit a'), awaitedUs.get(`start ${writerId}`)], [700, 900]);
+});
+
+test("a cluster's shard does not start unless it has waited for its clock", async (t) => {
+  await using world = new World({ hasStandbys: true });
+  const writerId = (await shardedShop(world, 's1')).writerIds()[0]!;
+  world.computes.crash(writerId);
+  const wake = () => world.control.endpoints.lifecycle.wake(writerId);
+  const fail = () => Promise.reject(new Error('no response'));
+  for (const breakStep of [
+    () => t.mock.method(world.storage, 'timestampOfLsn', fail),
+    () => t.mock.method(world.shards, 'finishStart', fail),
+  ]) {
+    breakStep();
+    await assert.rejects(wake(), /no response/);
+    assert.equal(world.computes.running(writerId), undefined);
+    t.mock.restoreAll();
+    world.nowMs += HOUR_MS;
+  }
+  await wake();
 });
