@@ -185,7 +185,7 @@ export const SUBDIRECTORIES: Readonly<Record<string, readonly string[]>> = {
     ...['upkeep', 'remote', 'timeline', 'redo', 'layers', 'disk', '.'],
   ],
   'pg-tools': ['privileges', 'schema', 'restore', 'source', 'pg-dump', '.'],
-  platform: ['private', '.', 'store', 'host'],
+  platform: ['private', '.', 'migrations', 'store', 'host'],
   recovery: ['drill', '.', 'reconcile'],
   postgres: ['forge-checkpoint.ts', 'xact-record.ts', 'replication-origin.ts', 'wal', 'catalog', '.', 'auth'],
   proxy: ['remote', '.', 'http', 'router', 'pool', 'session', 'native'],

@@ -557,8 +557,7 @@ export const PRIVILEGES_REVISION = 6;
 
 /**
  * A request to compare branches, which one of Strata's SQL functions sends from inside a compute
- * (compute/admin/branch-functions.sql). A database can still have the functions of an earlier release, and those send
- * the request in its older form.
+ * (compute/admin/branch-functions.sql).
  */
 export interface SqlQuestion {
   readonly kind: 'tables' | 'rows' | 'schema';
@@ -643,17 +642,13 @@ export interface PlatformFile {
   readonly walLimitBytes?: number;
   /** The Postgres binaries that computes are started from, if a branch records no build: one for each major. */
   readonly installations: readonly {
-    /** Absent if an earlier release wrote this platform.json. */
-    readonly build?: string;
+    readonly build: string;
     readonly binDir: string;
     readonly pgVersion: number;
     readonly fullVersion: string;
   }[];
-  /**
-   * The directory in which computes look for installed extensions. Absent if an earlier release wrote this
-   * platform.json.
-   */
-  readonly extensionsDir?: string;
+  /** The directory in which computes look for installed extensions. */
+  readonly extensionsDir: string;
   /** The path of the shim library, which every Postgres that the platform starts must load. */
   readonly shim: string;
   /** The operator's choices, which also apply to the Postgres of an export. */

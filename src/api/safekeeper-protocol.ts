@@ -204,10 +204,7 @@ export interface TimelineProgress {
   readonly flushLsn: Lsn;
 }
 
-/**
- * The response to a `list` call that has a `knownId`. If that ID is still current, `timelines` is left out. A call
- * without one gets only the array, and so does any call to an older safekeeper.
- */
+/** The response to a `list` call. If the call's `knownId` is still current, `timelines` is left out. */
 export interface TimelineList {
   readonly id: string;
   readonly timelines?: readonly TimelineProgress[];

@@ -280,8 +280,7 @@ export class SafekeeperClient {
   /** Returns the progress of all timelines. The safekeeper does not send an unchanged list again. */
   async list(): Promise<TimelineProgress[]> {
     const known = this.#listed;
-    const response = (await this.#call('list', { knownId: known.id })) as TimelineList | TimelineProgress[];
-    if (Array.isArray(response)) return response;
+    const response = (await this.#call('list', { knownId: known.id })) as TimelineList;
     this.#listed = { ...known, ...response };
     return [...this.#listed.timelines];
   }

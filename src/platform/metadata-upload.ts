@@ -10,7 +10,7 @@ import type { PlatformKeys } from '../orchestration/storage/platform-keys.ts';
 import type { StorageAdmin } from '../orchestration/storage/storage.ts';
 import { downloadSoftware } from '../orchestration/upload/metadata-entries.ts';
 import { MetadataUploader } from '../orchestration/upload/metadata-uploader.ts';
-import { recordEarlierBuilds } from './earlier-builds.ts';
+import { recordEarlierBuilds } from './migrations/earlier-builds.ts';
 import type { Host } from './host/prepare-host.ts';
 import type { Services } from './services.ts';
 import type { PlatformStore } from './store/platform-store.ts';

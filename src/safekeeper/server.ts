@@ -439,10 +439,8 @@ class Connection implements ProposerLink {
         return null;
       case 'storeWal':
         return timelines.storeWal(this.#gone.signal);
-      case 'list': {
-        const { knownId } = params as { knownId?: string };
-        return knownId === undefined ? timelines.list() : timelines.listUnless(knownId);
-      }
+      case 'list':
+        return timelines.listUnless((params as { knownId: string }).knownId);
       case 'resumePoint':
         return resumePoint(timelines.get(tenantId, timelineId));
       case 'oldestWalLsn':

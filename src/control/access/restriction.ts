@@ -14,7 +14,6 @@ import type { BranchRow, Metadata, ProjectRow } from '../metadata/metadata.ts';
 import { db, lit } from '../metadata/query.ts';
 import { branchOrSuccessor, restoredIdOf } from './restore-chains.ts';
 import { homeOf, isShard } from '../metadata/shard-layouts.ts';
-import { heldBy } from '../metadata/conditions.ts';
 
 interface Protection {
   readonly protected?: boolean | undefined;
@@ -113,11 +112,5 @@ export function protectionOf(
 function originalOf(metadata: Metadata, branch: BranchRow): BranchRow | undefined {
   if (isShard(branch)) return homeOf(metadata, branch);
   if (branch.kind !== 'branch') return branchOrSuccessor(metadata, branch.copy_of ?? branch.parent_id);
-  const id = restoredIdOf(metadata, branch.id) ?? branch.copy_of;
-  if (id !== null) return branchOrSuccessor(metadata, id);
-  if (branch.restore_status !== 'restored') return undefined;
-  // The branch was restored from a snapshot by an earlier release, which did not set `copy_of`. Use the snapshot as
-  // its original or, if that is gone, the branch that the restore was to replace.
-  const snapshot = metadata.get(heldBy('snapshot', branch.restored_from));
-  return snapshot ?? metadata.byId('branches', branch.restored_as);
+  return branchOrSuccessor(metadata, restoredIdOf(metadata, branch.id) ?? branch.copy_of);
 }

@@ -135,7 +135,7 @@ export class Snapshots {
 
   /** Returns the ID of the branch that a restore of the snapshot replaces once it is finalized. */
   targetOf(projectId: string, snapshotId: string, options: SnapshotRestoreOptions): string {
-    return options.target_branch_id ?? this.#currentBranchOf(this.get(projectId, snapshotId));
+    return options.target_branch_id ?? this.get(projectId, snapshotId).parent_id!;
   }
 
   /** Restores a snapshot into a new branch. With `finalize_restore`, that branch then replaces the target. */
@@ -299,28 +299,6 @@ export class Snapshots {
     }
   }
 
-  /**
-   * Returns the ID of the branch that the snapshot now belongs to. Normally that is its `parent_id`. But when a
-   * snapshot restore replaced a branch, earlier Strata releases did not update `parent_id`. This function therefore
-   * follows the recorded restores to the replacement.
-   */
-  #currentBranchOf(snapshot: BranchRow): string {
-    const heirs = db
-      .selectFrom('restores')
-      .innerJoin('branches', 'branches.id', 'branch_id')
-      .select('branches.id')
-      .whereRef('restored_as', '=', 'backup_id')
-      .where('restored_at', '>=', snapshot.created_at)
-      .where('restore_status', '=', lit('finalized'))
-      .where('deleted_at', 'is', null);
-    let id = snapshot.parent_id!;
-    for (;;) {
-      const heir = this.#parts.context.metadata.get(heirs.where('backup_id', '=', id));
-      if (heir === undefined) return id;
-      ({ id } = heir);
-    }
-  }
-
   #row(id: string): BranchRow {
     return this.#parts.context.metadata.byId('branches', id)!;
   }
@@ -433,7 +411,7 @@ export class Snapshots {
         () => !isSeparate || keepsPasswords,
       );
       catalog.detach(replaced.id);
-      // The restored branch's passwords move with its endpoints, unless an earlier release gave it the original's.
+      // The restored branch's passwords move with its endpoints, except those that it shares with its original.
       for (const { name, scram_verifier, original_verifier: original } of isSeparate ? [] : ofSnapshot) {
         const role = db.updateTable('roles').where('branch_id', '=', replaced.id).where('name', '=', name);
         if (original !== null) metadata.run(role.set({ scram_verifier }));

@@ -11,21 +11,20 @@
  *   object KEY   a `SchemaObject` of the target, as JSON
  *   scratch …    see target/scratch.ts
  *
- * Version 2 had neither `ahead` nor scratch rows.
+ * Version 2 had neither `ahead` nor scratch rows (migrations/earlier-state.ts).
  */
 import { randomUUID } from 'node:crypto';
-import { isDeepStrictEqual } from 'node:util';
 import { StrataError } from '../../base/errors.ts';
 import type { Sequence, Table } from '../../pg-tools/schema/catalog.ts';
 import { relationKey, type SchemaObject } from '../../pg-tools/schema/objects.ts';
 import { APPLIED_COMMITS, FOLLOW_STATE, type SourceEntry } from '../../api/follow/state-table.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { CommitLog } from './commit-log.ts';
+import { type EarlierSummary, outdateComputed } from './migrations/earlier-state.ts';
 import type { StoredPrivileges } from './privileges/stored-privileges.ts';
-import { type Commit, type History, HistoryDiverged, type Mark } from './source/history.ts';
+import type { Commit, History, Mark } from './source/history.ts';
 import type { Activity } from './source/probe.ts';
 import type { Moment } from './source/visibility.ts';
-import type { Cursor } from './stream/backlog.ts';
 import { DATABASE_NOTES, readDatabaseNotes } from './target/database.ts';
 import { SCRATCH, takenOver } from './target/scratch.ts';
 import type { TargetSession } from './target/session.ts';
@@ -44,7 +43,7 @@ export interface CopiedConfiguration {
   readonly isRejected?: boolean;
 }
 
-export interface Summary {
+export interface Summary extends EarlierSummary {
   readonly version: number;
   /**
    * While `loading`, tables are copied one by one. Once `loaded`, the stream catches up. From `following` on, every
@@ -57,12 +56,10 @@ export interface Summary {
    */
   readonly fingerprint: string;
   readonly barrier: Lsn;
-  /** Only from version 2: a point in the source's history after every snapshot of the first copy. */
-  readonly copied?: Mark;
   /** The keys of the branch's schema objects, in dependency order. */
   readonly order: readonly string[];
   readonly sequences: readonly FollowedSequence[];
-  /** By qualified name. Absent in the state of an earlier release. */
+  /** By qualified name. */
   readonly configuration?: Readonly<Record<string, CopiedConfiguration>>;
   readonly activity: Activity;
   /** `ObjectsVersion.text`, and a snapshot whose writes to large objects the branch has, unless that is empty. */
@@ -127,19 +124,6 @@ export class BranchState {
   async rollBack(): Promise<void> {
     await this.#session.run(['ROLLBACK']);
     await this.#load(this.hasUnsaved);
-  }
-
-  /** Throws if the source has lost commits that an unfinished first copy of version 2 has, which had no spool. */
-  async verifyOlderCopy(cursor: Cursor): Promise<void> {
-    const { copied } = this.summary;
-    if (copied === undefined || copied.lsn <= this.position) return;
-    let { lsn, lastCommit } = this.mark;
-    for (; lsn < copied.lsn; cursor.take()) {
-      const message = await cursor.next();
-      if (message.kind === 'position' && (lsn = message.lsn) <= copied.lsn) ({ lastCommit } = message);
-    }
-    if (!isDeepStrictEqual(lastCommit, copied.lastCommit))
-      throw new HistoryDiverged('its commits differ from those that the first copy has', copied.lsn);
   }
 
   get mark(): Mark {
@@ -239,13 +223,7 @@ export class BranchState {
     await this.#session.begin();
     // Scratch rows contain the tables' rows, which policies may hide from a member of pg_read_all_data.
     await this.#session.asPlatform(() => this.#session.run([`ALTER TABLE ${FOLLOW_STATE} ENABLE ROW LEVEL SECURITY`]));
-    // Version 2 refreshed materialized views, and computed generated columns with functions that may have changed.
-    for (const object of this.objects()) {
-      const { copy, table, needs } = object;
-      const hasFunction = needs.some((key) => this.get(key)?.kind === 'FUNCTION');
-      const wasComputed = !table || (hasFunction && table.columns.some(({ isGenerated }) => isGenerated));
-      if (copy && wasComputed) this.set({ ...object, copy: { ...copy, outdatedAtMs: Date.now() } });
-    }
+    for (const object of outdateComputed(this.objects(), (key) => this.get(key))) this.set(object);
     this.summarize({ version: FORMAT_VERSION });
     await this.commit();
   }

@@ -29,6 +29,7 @@ import { withSource } from '../source/connect.ts';
 import { RecoverablePosition } from '../source/recoverable-position.ts';
 import { checkBatch } from './batch-check.ts';
 import { BranchState } from './branch-state.ts';
+import { verifyEarlierCopy } from './migrations/earlier-state.ts';
 import { COMPARED } from './comparison.ts';
 import { KeylessTables } from './copy/keyless-tables.ts';
 import { ViewCopies } from './copy/view-copies.ts';
@@ -272,7 +273,7 @@ export class LogicalEngine implements Following {
     await probe.fingerprint(); // Throws if the stream would become a synchronous standby.
     // End the run at once if the stream breaks, even during a long index build, or the source would keep its WAL.
     await backlog.connect(client, scope.name, this.#recoverable, (error) => this.#end.abort(error));
-    await state.verifyOlderCopy(backlog.cursor());
+    await verifyEarlierCopy(state.summary, state.mark, backlog.cursor());
     return undefined;
   }
 

@@ -7,6 +7,7 @@ import { isAltered, PARKING_SCHEMA, type SchemaPlan, type Strategy } from '../..
 import { outlineOf } from '../../pg-tools/schema/table-changes.ts';
 import { arrayLiteral, literal, quoteName } from '../../postgres/sql-text.ts';
 import type { BranchState } from './branch-state.ts';
+import { PRIVILEGE_KINDS } from './migrations/earlier-state.ts';
 import { CLOSED, closedPolicy } from './privileges/closed-policies.ts';
 import { withColumnOrder } from './target/column-order.ts';
 import { addUnchecked, type DisabledTrigger } from './target/disabled-triggers.ts';
@@ -19,11 +20,8 @@ export class PlanFailed extends Error {}
 const INSUFFICIENT_PRIVILEGE = '42501';
 const FOREIGN_KEY_VIOLATION = '23503';
 const UNDEFINED_TABLE = '42P01';
-/**
- * Comments, and the privileges that earlier releases stored as objects. A failure to create or remove one of them does
- * not mean that the schema plan is wrong.
- */
-const ANNOTATIONS = ['COMMENT', 'ACL', 'DEFAULT ACL'];
+/** A failure to create or remove one of these does not mean that the schema plan is wrong. */
+const ANNOTATIONS = ['COMMENT', ...PRIVILEGE_KINDS];
 const OWNED_BY = /^ALTER SEQUENCE ((?:"[^"]*"|[^" ])+) OWNED BY ([^]*?)\.(?:(?:"[^"]*")+|\w+);\s*$/;
 
 export class SchemaWriter {

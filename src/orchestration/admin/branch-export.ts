@@ -263,7 +263,7 @@ async function installationFor(job: ExportJob, pgVersion: PgVersion): Promise<Po
     (each) => each.pgVersion === pgVersion && each.build === (job.pgBuild ?? each.build) && existsSync(each.binDir),
   );
   const found = known ?? (await provideBuildOrFallback(pgVersion, job.pgBuild, () => {}, job.signal));
-  return reachableInstallation({ build: found.binDir, ...found, pgVersion, tlsClients: 'none' }, job.user, job.runDir);
+  return reachableInstallation({ ...found, pgVersion, tlsClients: 'none' }, job.user, job.runDir);
 }
 
 /**

@@ -11,12 +11,14 @@ import type { Metadata, OperationRow } from '../metadata.ts';
 import { db, lit } from '../query.ts';
 import { Settings } from '../settings.ts';
 import { importAuditFile, importConsumptionFile } from './side-files.ts';
+import { convertSnapshotRestores } from './snapshot-restores.ts';
 
 /** Call it before any job is recovered, any compute starts, or any usage is read. */
 export function convertAtStart(dataDirectory: string, { metadata, log }: { metadata: Metadata; log: Logger }): void {
   requestNewPrivileges(metadata);
   fillBranchVersions(metadata);
   fillJobKinds(metadata);
+  convertSnapshotRestores(metadata);
   importAuditFile(join(dataDirectory, 'audit.db'), metadata, log);
   importConsumptionFile(join(dataDirectory, 'consumption.db'), metadata, log);
 }

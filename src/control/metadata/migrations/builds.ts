@@ -1,6 +1,6 @@
 /**
  * Records the Postgres builds of the branches of releases before 0.16.0. This needs an answer from the agents, so a
- * cluster repeats it in the background. A single machine first asks its uploaded metadata (platform/earlier-builds.ts).
+ * cluster repeats it in the background. A single machine first asks its uploaded metadata (platform/migrations/).
  */
 import type { Agent } from '../../../api/agent.ts';
 import { replaceBuild } from '../branch-versions.ts';

@@ -1,10 +1,10 @@
 /** Records the builds that ran the branches of an earlier release, which the options of this start may not name. */
-import { fallbackOrigin } from '../compute/process/builds.ts';
-import { findInstallation } from '../compute/process/installation.ts';
-import { replaceBuild } from '../control/metadata/branch-versions.ts';
-import type { Metadata } from '../control/metadata/metadata.ts';
-import { majorsWithoutBuild } from '../control/metadata/migrations/builds.ts';
-import type { Software } from '../orchestration/upload/host-state.ts';
+import { fallbackOrigin } from '../../compute/process/builds.ts';
+import { findInstallation } from '../../compute/process/installation.ts';
+import { replaceBuild } from '../../control/metadata/branch-versions.ts';
+import type { Metadata } from '../../control/metadata/metadata.ts';
+import { majorsWithoutBuild } from '../../control/metadata/migrations/builds.ts';
+import type { Software } from '../../orchestration/upload/host-state.ts';
 
 /** Leaves the branches to the options of this start if the previous software is unknown, or its directory is gone. */
 export async function recordEarlierBuilds(
