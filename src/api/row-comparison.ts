@@ -220,10 +220,7 @@ export type Counterparts = Readonly<Record<string, string | null>>;
  */
 export interface RememberedTable {
   readonly oid: number;
-  /**
-   * The merged table's name, and its column names by column number. Absent if an earlier Strata release stored this
-   * record of a merge.
-   */
+  /** The merged table's name, and its column names by column number, if they were recorded. */
   readonly names?: {
     readonly schema: string;
     readonly name: string;
@@ -233,10 +230,7 @@ export interface RememberedTable {
   readonly renumbered?: Renumbered;
 }
 
-/**
- * Records the values that a cherry-pick wrote to one table, for later merges. Earlier Strata releases stored these
- * records in another format, from which only `key` is used.
- */
+/** The values that a cherry-pick wrote to one table, for later merges. A stored record may have only `key`. */
 export interface CherryPickedCells {
   readonly key: readonly number[];
   readonly keyTypes?: readonly string[];

@@ -1,6 +1,8 @@
 /**
  * Stores the SQL editor's drafts, query history and saved queries in the browser. A draft belongs to one database of
  * one branch, so the editor never opens with text that was written for another.
+ *
+ * Releases before 0.8.0 stored a project's texts under `-draft` and `-history`. They are the history without `-runs`.
  */
 import type { Branch } from '../api/v2/branches.ts';
 
@@ -101,7 +103,6 @@ export class QueryStorage {
   #pastQueries(): readonly PastQuery[] {
     const runs = read<PastQuery[] | undefined>(`${this.#name}-runs`, undefined);
     if (runs !== undefined) return runs;
-    // Earlier releases stored one draft and one history for the whole project.
     const texts = new Set([read<string>(`${this.#name}-draft`, ''), ...read<string[]>(`${this.#name}-history`, [])]);
     return [...texts].filter((text) => text !== '').map((text) => ({ text }));
   }

@@ -50,7 +50,7 @@ const SYNTAX_HINT = 'check the indentation, and put a value that has a colon, a 
 export const COLUMN_DEPTH = 10;
 const DEPTH_MAX = 200;
 const JSON_LITERAL = /^(?:true|false|-?(?:0|[1-9]\d*)(?:\.\d+)?(?:e[+-]?\d{1,2})?)$/i;
-/** Matches a rule's word and comment, if an earlier release's draft has marked it as a doubtful copy. */
+/** Matches a rule's word and comment, if that comment of a draft marks it as a doubtful copy. */
 const DOUBTED_COPY = /^keep#\s*REVIEW.*(kept|joined)|^(scramble)?#\s*REVIEW.*(: kept|"keep"|only the day)/;
 
 export class RulesFile {

@@ -55,7 +55,7 @@ export function sourceEntryOf(before: string | undefined, after: string): Source
   const [old, { position, lastCommit, entry }] = [readPosition(before ?? ''), readPosition(after)];
   // A run that takes over rewrites only its ID.
   if (before?.slice(before.indexOf(' ')) === after.slice(after.indexOf(' '))) return undefined;
-  // An earlier release copies the field `entry` along with the rest of the history.
+  // An `entry` with another position was copied along with the rest of the history, and describes an earlier commit.
   if (entry?.position === position) {
     const { position: _, ...applied } = entry;
     return applied.commitCount === 0 && applied.copyCount === 0 && !applied.isSynchronization ? undefined : applied;

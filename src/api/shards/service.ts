@@ -23,7 +23,7 @@ export interface ComputeShards {
    * Prepares a shard's primary for clients after it has started. Call it before the first client connects, and only
    * when the primary has no prepared transactions.
    *
-   * It upgrades the sharding SQL objects that an earlier release installed. If a split was undone, this shard has
+   * It brings the sharding SQL objects to the current revision. If a split was undone, this shard has
    * absorbed a removed shard. Its sequences are then also advanced to the values that the removed shard had reached.
    *
    * It first waits until the shard's clock is past `lastCommitUs`. The previous primary may have run on a host whose

@@ -44,9 +44,8 @@ export function countRows(counts: RowCounts): number {
 
 /**
  * Returns the name to display for the branch that an operation acted on. Uses the branch's current name if `names`,
- * which is keyed by branch ID, has it. Otherwise, uses the label stored with the operation. Operations from earlier
- * releases have no label, so the last resort is the branch ID. A job that replaces a branch's data has the ID of the
- * backup branch, so only its label names the branch.
+ * which is keyed by branch ID, has it. Otherwise, uses the label stored with the operation, or else the branch ID. A
+ * job that replaces a branch's data has the ID of the backup branch, so only its label names the branch.
  */
 export function describeBranch(
   { kind, branch_id: id, branch_label: label }: Operation,

@@ -47,8 +47,8 @@ export class Revocations {
     const { holder, scope, node, iat } = decodeJwt<{ holder?: Holder; scope: string; node?: string }>(token);
     if (holder !== undefined)
       return holder.sinceMs <= atMs && nodes[holder.name] !== holder.sinceMs ? holder.name : undefined;
-    // A token that an earlier release issued to a node has no `holder`, only the node's name. It is revoked if it
-    // predates the roster and the roster lacks that node. Add a second to its issue time `iat`, which is rounded down.
+    // A node's token without a `holder` has only the node's name. It is revoked if it predates the roster and the
+    // roster lacks that node. Add a second to its issue time `iat`, which is rounded down.
     return isRole(scope) && node !== undefined && iat! + 1 <= atMs / 1000 && !(node in nodes) ? node : undefined;
   }
 }

@@ -75,7 +75,7 @@ export class Verifier {
 function assertCurrent({ issuedAtMs, expiresAtMs }: Lifetime): void {
   const nowMs = Date.now();
   const time = (ms: number): string => new Date(ms).toISOString();
-  // Earlier releases printed such tokens as WAL passwords, which could not be revoked.
+  // A token without an issue time is a WAL password that cannot be revoked.
   if (issuedAtMs === 0) {
     throw new StrataError('unauthorized', 'this WAL password is no longer valid: run "strata wal connection-string"');
   }

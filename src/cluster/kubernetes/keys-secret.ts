@@ -1,6 +1,8 @@
 /**
  * The key files that all control planes share. On Kubernetes, they are stored in two Secrets, either of which is enough
  * to start. The Secrets change only when a key does, so a saved one can be applied again.
+ *
+ * The metadata's commit count has its own object. Earlier releases stored it in the second Secret.
  */
 import { hash } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
@@ -97,7 +99,7 @@ export function readTrust(dataDir: string): Record<string, string> {
 
 /**
  * Raises the metadata commit count in `dataDir` to the count that is stored in Kubernetes, if that is higher. `copy` is
- * the Secret KEYS_COPY, in which earlier releases stored the count together with the keys.
+ * the Secret KEYS_COPY, which can have a count together with the keys.
  */
 export async function loadCommitCount(
   objects: StoredObjects,

@@ -14,8 +14,7 @@ export class AttachmentTable {
   constructor(metadata: Metadata) {
     this.#metadata = metadata;
     this.#rows = new Map(metadata.all(db.selectFrom('attachments').selectAll()).map((row) => [row.tenant_id, row]));
-    // Add the missing `attachments` rows. A project lacks one if it comes from a backup or an earlier release, or has
-    // no WAL yet.
+    // Add the missing `attachments` rows. A project lacks one if it comes from a backup, or has no WAL yet.
     const missing = [...this.projectIds().keys()].filter((tenantId) => !this.#rows.has(tenantId));
     if (missing.length > 0) metadata.transaction(() => missing.forEach((tenantId) => this.#insert(tenantId, 1)));
   }

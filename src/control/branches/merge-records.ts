@@ -178,7 +178,7 @@ export interface MergeRecord {
   readonly from_timeline_id: string;
   readonly into_timeline_id: string;
   readonly from_lsn: Lsn;
-  /** The head LSN of the target branch when the merge began. Absent in records that an earlier Strata release wrote. */
+  /** The head LSN of the target branch when the merge began, if it was recorded. */
   readonly into_lsn?: Lsn;
   readonly merged_at: number;
   readonly databases: readonly string[];

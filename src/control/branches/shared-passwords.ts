@@ -1,5 +1,5 @@
 /**
- * Finds the branches that accept the same password, and gives them their own. Earlier releases gave a child its
+ * Finds the branches that accept the same password, and gives them their own. A stored child can have its
  * parent's passwords, and a user can set one branch's password on another with SQL.
  */
 import type { Risk } from '../../api/access/risks.ts';

@@ -18,7 +18,7 @@ export interface SideFileKind {
   /** The format version, stored in `PRAGMA user_version`. A file with a newer version cannot be used. */
   readonly version: number;
   readonly schema: string;
-  /** Nullable columns that a file of an earlier release lacks. That release ignores them, so the version stays. */
+  /** Nullable columns that are added to a file that lacks them. Other readers ignore them, so the version stays. */
   readonly addedColumns?: readonly { readonly table: string; readonly name: string; readonly type: string }[];
 }
 

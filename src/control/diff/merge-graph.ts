@@ -285,8 +285,8 @@ function byTarget(merges: readonly Merge[]): Map<string, Merge[]> {
 
 /**
  * Returns the first LSN at which the target branch includes the merge. Normally that is `after_lsn`. If the merge
- * changed nothing or its commit record was not found, it is `before_lsn` + 1. Strata's first release recorded neither
- * column. For its merges the result is `Infinity`, so only the branch's head includes them.
+ * changed nothing or its commit record was not found, it is `before_lsn` + 1. If neither column was recorded, the
+ * result is `Infinity`, so only the branch's head includes the merge.
  */
 function endOf({ before_lsn: before, after_lsn: after }: Pick<MergeRow, 'before_lsn' | 'after_lsn'>): Lsn {
   return after !== null && after !== UNKNOWN_LSN ? after : (before ?? Infinity) + 1;

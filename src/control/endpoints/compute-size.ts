@@ -31,10 +31,7 @@ export function sizeLimits(asked: SizeOptions, known: SizeOptions = {}): SizeLim
   return from === MACHINE_CU ? undefined : { autoscaling_limit_min_cu: from, autoscaling_limit_max_cu: to };
 }
 
-/**
- * Rounds a compute size limit up to a multiple of `MIN_CU`. This is needed because earlier releases accepted and stored
- * any number as a limit.
- */
+/** Rounds a compute size limit up to a multiple of `MIN_CU`, because the API accepts any number. */
 function toStep(limitCu: number | null | undefined): number | undefined {
   return typeof limitCu === 'number' ? Math.ceil(limitCu / MIN_CU) * MIN_CU : undefined;
 }

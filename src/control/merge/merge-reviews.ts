@@ -46,7 +46,7 @@ export interface ReviewBasis {
   readonly sourceLsn: Lsn;
   readonly timelineId: string;
   readonly options: Pick<ReviewOptions, 'db_name' | 'prefer' | 'rules' | 'default_rules'>;
-  /** The messages of the `unverified` warnings. Absent in the reviews of earlier releases. */
+  /** The messages of the `unverified` warnings, if they were recorded. */
   readonly unverified?: readonly string[];
 }
 

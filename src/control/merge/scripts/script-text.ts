@@ -33,7 +33,7 @@ export function normalizeScript(text: string): string {
 
 /**
  * Throws `bad-request`, with the line, for a script that cannot run as it is written. A stored script that is only
- * shown may have a down section, because an earlier release may have accepted it.
+ * shown may have a down section.
  */
 export function splitScript(text: string, isOnlyShown = false): ScriptStatement[] {
   const sizeBytes = Buffer.byteLength(text);
