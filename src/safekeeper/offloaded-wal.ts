@@ -5,6 +5,7 @@
  * hidden.
  */
 import { LRUCache } from 'lru-cache';
+import pRetry from 'p-retry';
 import { StrataError } from '../base/errors.ts';
 import type { TimelineIdentity } from '../api/safekeeper.ts';
 import { historyUpTo } from '../consensus/term-history.ts';
@@ -73,15 +74,11 @@ export class OffloadedWal {
       ({ object }) => object.name.startsWith(offloadedPrefix(tenantId, timelineId)) && holds(lsn)(object),
     );
     if (cached !== undefined) return this.#get(cached.object);
-    for (let attempt = 1; ; attempt++) {
+    const find = async () => {
       const best = longest((await this.#list(segmentPrefix(tenantId, timelineId, lsn))).filter(holds(lsn)));
-      if (best === undefined) return undefined;
-      try {
-        return await this.#get(best);
-      } catch (error) {
-        if (!isObjectError(error, 'not-found') || attempt === FIND_ATTEMPTS) throw error;
-      }
-    }
+      return best && this.#get(best);
+    };
+    return pRetry(find, { retries: FIND_ATTEMPTS - 1, minTimeout: 0, shouldRetry: ({ error }) => isObjectError(error, 'not-found') });
   }
 
   /** Returns true if the object store has any WAL of the timeline. */

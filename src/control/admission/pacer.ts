@@ -3,6 +3,7 @@
  * The later steps follow I/O, and those of many tasks would fall into one long iteration of the event loop.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import pLimit from 'p-limit';
 
 /** The time that the event loop must spend waiting for I/O. It never waits while connections are left to accept. */
 const IDLE_MS = 0.5;
@@ -10,11 +11,11 @@ const IDLE_MS = 0.5;
 export const GAP_MS_MAX = 100;
 
 export class Pacer {
-  #last: Promise<void> = Promise.resolve();
+  readonly #inTurn = pLimit(1);
 
   /** Resolves once the event loop has been idle since the previous caller resumed, or the signal has aborted. */
   next(signal?: AbortSignal): Promise<void> {
-    this.#last = this.#last.then(async () => {
+    return this.#inTurn(async () => {
       const idleMs = performance.nodeTiming.idleTime + IDLE_MS;
       const deadlineMs = performance.now() + GAP_MS_MAX;
       while (performance.nodeTiming.idleTime < idleMs && performance.now() < deadlineMs) {
@@ -22,6 +23,5 @@ export class Pacer {
         await sleep(1);
       }
     });
-    return this.#last;
   }
 }

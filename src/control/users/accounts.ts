@@ -2,7 +2,10 @@
 import { X509Certificate } from 'node:crypto';
 import { existsSync, readFileSync } from 'node:fs';
 import type { SignInConfig } from '../../api/access/sign-in.ts';
-import type { Control } from '../control.ts';
+import type { ApiKeys } from '../core/api-keys.ts';
+import type { ControlContext } from '../core/context.ts';
+import type { ScheduledJobs } from '../scheduled-jobs.ts';
+import type { Withdrawals } from '../withdrawals.ts';
 import { Identities } from './identities.ts';
 import { IdentityProvider } from './identity-provider.ts';
 import { Invitations } from './invitations.ts';
@@ -15,6 +18,13 @@ export interface AccountsConfig extends SignInConfig {
   readonly rootCertificateFile?: string | undefined;
 }
 
+interface AccountsParts {
+  readonly context: ControlContext;
+  readonly apiKeys: ApiKeys;
+  readonly withdrawals: Withdrawals;
+  readonly dueWork: ScheduledJobs;
+}
+
 export class Accounts {
   readonly config: AccountsConfig;
   readonly users: Users;
@@ -24,7 +34,7 @@ export class Accounts {
   /** Undefined unless single sign-on is configured. */
   readonly sso: Sso | undefined;
 
-  constructor({ context, apiKeys, withdrawals, dueWork }: Control, config: AccountsConfig = {}) {
+  constructor({ context, apiKeys, withdrawals, dueWork }: AccountsParts, config: AccountsConfig = {}) {
     const { metadata, now } = context;
     this.config = config;
     this.users = new Users(metadata, now);

@@ -2,7 +2,7 @@
  * Observes and drops what following created in a source: the slots whose names begin with `FollowSpec.name`. It
  * needs neither an engine nor a compute, so it also works after the project is gone.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
+import pRetry from 'p-retry';
 import { type Client, DatabaseError } from 'pg';
 import type { SourceConnection } from '../../api/follow/follower.ts';
 import { MARKED_EPOCH } from './owner-marker.ts';
@@ -110,18 +110,20 @@ export async function dropSlots(client: Client, name: string): Promise<string[]>
   const drop = `SELECT CASE WHEN ${MARKED_EPOCH} IS NULL THEN slot_type ELSE 'marker' END AS type,
     pg_drop_replication_slot(slot_name) ${slots}`;
   await client.query(`SET statement_timeout = '10s'`);
-  for (let attempt = 1; ; attempt++) {
-    try {
-      return (await client.query<{ type: string }>(drop, [name])).rows.map(({ type }) => type);
-    } catch (error) {
-      if (![IN_USE, NO_OBJECT].includes(codeOf(error)) || attempt === DROP_ATTEMPTS) throw error;
-    }
-    // The WAL sender of a follower that crashed can hold the slot until `wal_sender_timeout`.
-    await client.query(`SELECT pg_terminate_backend(active_pid) ${slots}`, [name]).catch((error: unknown) => {
-      if (codeOf(error) !== NO_PRIVILEGE) throw error;
-    });
-    await sleep(DROP_RETRY_MS);
-  }
+  const { rows } = await pRetry(() => client.query<{ type: string }>(drop, [name]), {
+    retries: DROP_ATTEMPTS - 1,
+    minTimeout: DROP_RETRY_MS,
+    factor: 1,
+    shouldRetry: async ({ error }) => {
+      if (![IN_USE, NO_OBJECT].includes(codeOf(error))) return false;
+      // The WAL sender of a follower that crashed can hold the slot until `wal_sender_timeout`.
+      await client.query(`SELECT pg_terminate_backend(active_pid) ${slots}`, [name]).catch((failure: unknown) => {
+        if (codeOf(failure) !== NO_PRIVILEGE) throw failure;
+      });
+      return true;
+    },
+  });
+  return rows.map(({ type }) => type);
 }
 
 /** Splits a connection string that names several hosts. */

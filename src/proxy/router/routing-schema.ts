@@ -1,5 +1,6 @@
 /** One version of a sharded database's schema, with the routing decisions that are cached for it. */
 import { isUtf8 } from 'node:buffer';
+import { LRUCache } from 'lru-cache';
 import type { KeySource } from '../../sharding/keys.ts';
 import { withMarkers } from '../../sharding/literals.ts';
 import { STATEMENT_BYTES_MAX, tooLarge } from '../../sharding/parse.ts';
@@ -41,7 +42,7 @@ export class RoutingSchema {
   readonly parsed = new Cache<Judged>();
   readonly #verdicts = new Cache<Verdict>();
   readonly #shapes = new Cache<Verdict | null>();
-  readonly #roles = new Map<string, RoutingSchema>();
+  readonly #roles = new LRUCache<string, RoutingSchema>({ max: ROLES_MAX });
   #json: string | undefined;
 
   constructor(id: number, schema: ShardedSchema) {
@@ -55,7 +56,6 @@ export class RoutingSchema {
   }
 
   keepForRole(role: string, searchPath: readonly string[], schema: RoutingSchema): void {
-    if (this.#roles.size >= ROLES_MAX) this.#roles.delete(this.#roles.keys().next().value!);
     this.#roles.set([role, ...searchPath].join('\0'), schema);
   }
 
