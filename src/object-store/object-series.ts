@@ -24,7 +24,7 @@ export class ObjectSeries {
     this.#name = name;
   }
 
-  /** Returns the newest value, and that of an earlier release if it exists. A corrupt value is empty. */
+  /** Returns the newest value, and the one without a number if it exists. A corrupt value is empty. */
   async read(options?: CallOptions): Promise<Buffer[]> {
     const earlier = await this.#get(this.#name, options);
     for (let gone: string | undefined; ;) {

@@ -27,7 +27,7 @@ export class CreatedLogs {
 
   /**
    * Opens the list of timelines that this safekeeper has created, and adds `timelineIds`, the timelines now on its
-   * disk. An earlier release may have created those without listing them.
+   * disk. The list may lack some of those.
    */
   static async open(dataDir: string, timelineIds: readonly string[]): Promise<CreatedLogs> {
     const directory = join(dataDir, DIRECTORY_NAME);

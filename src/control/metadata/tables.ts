@@ -248,8 +248,8 @@ interface MergesTable {
    */
   readonly counterparts: string | null;
   /**
-   * The rows that the merge cherry-picked or renumbered: `RememberedTable[]` as JSON. Null if the merge predates this
-   * column or its data was discarded.
+   * The rows that the merge cherry-picked or renumbered: `RememberedTable[]` as JSON. Null if they were not recorded,
+   * or were discarded.
    */
   readonly remembered: string | null;
 }
@@ -499,7 +499,7 @@ interface PasswordsTable {
    * `sealed`, so decryption needs the same string (secrets.ts).
    */
   readonly sealed_for: string;
-  /** The time at which the password was generated. Passwords from earlier releases have a small ordinal instead. */
+  /** The time at which the password was generated, or a small ordinal if that time was not recorded. */
   readonly created_at: number;
 }
 
@@ -508,10 +508,10 @@ interface OperationsTable {
   readonly id: string;
   readonly project_id: string;
   readonly branch_id: string | null;
-  /** The display name of the operation's branch when the operation began. Null in operations of earlier releases. */
+  /** The display name of the operation's branch when the operation began, if it was recorded. */
   readonly branch_label: string | null;
   readonly endpoint_id: string | null;
-  /** Null in operations of earlier releases. */
+  /** Null if only the action was recorded (migrations/at-start.ts). */
   readonly kind: JobKind | null;
   /** Selects the recovery in a release that does not know the kind. */
   readonly action: OperationAction;

@@ -14,7 +14,7 @@ import type { Named } from './named.ts';
  * complete: an unlisted object has no counterpart, unless `SAME_UP_TO` covers it. For example, an object of an older
  * merge base is unlisted if it was dropped before the recording merge.
  *
- * Mappings that earlier releases recorded lack this key. In those, an unlisted object has the same ID on both sides.
+ * In a mapping without this key, an unlisted object has the same ID on both sides.
  */
 const ALL_OTHERS = '*';
 /**

@@ -260,7 +260,7 @@ async function readIdentity(store: ObjectStore, url: string): Promise<string | u
 }
 
 export async function writeIdentity(store: ObjectStore, id: string, { dataKey }: StoreAccess): Promise<void> {
-  // The suffix makes earlier releases reject the store, to which they would add unencrypted objects.
+  // A program that does not know the suffix rejects the store, and so adds no unencrypted objects.
   await store.put(
     IDENTITY_NAME,
     Buffer.from(`strata-object-store 1 ${id}${dataKey === undefined ? '' : ' encrypted'}\n`),

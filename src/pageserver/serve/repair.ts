@@ -260,8 +260,8 @@ export class Repairs {
     const reader = new WalReader(shadow.lastRecordLsn, timeline.pgVersion);
     let ingest: Ingest | undefined;
     const ingestRecord = async (record: WalRecord): Promise<void> => {
-      // Do not store `unseenXid` in the checkpoint state. The layers after the repaired range may come from an earlier
-      // release, which would leave it stale.
+      // Do not store `unseenXid` in the checkpoint state. The layers after the repaired range may not update it,
+      // which would leave it stale.
       const current = ingest ?? new Ingest(shadow, undefined, false);
       // An `Ingest` is unusable after an aborted record, so keep it only if this record succeeds.
       ingest = undefined;

@@ -3,7 +3,7 @@
  * dir>/retention`. A project that is not listed, as after a disk loss, gets the longest period until it is set again,
  * so that nothing is collected too early. If the file is corrupt, this applies to all projects.
  *
- *   line 1   `strata-retention 1 <CRC32C of the rest, 8 hex digits>`
+ *   line 1   `strata-retention 1 <CRC32C of the rest, 8 hex digits>`; absent in the files of early releases
  *   rest     JSON: an object that maps tenant IDs to milliseconds
  */
 
@@ -60,7 +60,6 @@ function read(file: string): Record<string, number> | undefined {
   const rest = text.slice(head?.[0].length ?? 0);
   if (head !== null && crc32c(Buffer.from(rest)) !== parseInt(head[1]!, 16)) return undefined;
   try {
-    // Also accept a file without the header line, which an earlier version of Strata wrote.
     return JSON.parse(rest) as Record<string, number>;
   } catch {
     return undefined;

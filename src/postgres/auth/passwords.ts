@@ -32,7 +32,7 @@ export async function scramVerifier(password: string, salt: Buffer = randomBytes
   return `SCRAM-SHA-256$${SCRAM_ITERATIONS}:${salt.toString('base64')}$${storedKey}:${serverKey}`;
 }
 
-/** Compares only the salt, because earlier releases used random keys. */
+/** Compares only the salt, because a stored verifier can have any keys. */
 export function isDiscarded(verifier: string): boolean {
   return verifier.includes(`:${DISCARDED_SALT}$`);
 }

@@ -55,9 +55,8 @@ export function install(client: Client, declaration: Declaration): Promise<numbe
 }
 
 /**
- * Upgrades the SQL functions and shard key triggers of a database that an earlier Strata release has sharded. Each
- * shard is upgraded independently, so the new functions must keep working for the routers and agents of the earlier
- * release.
+ * Upgrades the SQL functions and shard key triggers of a database to `REVISION`. Each shard is upgraded
+ * independently, so the new functions must keep working for the routers and agents of the previous release.
  */
 export async function upgrade(client: Client): Promise<void> {
   await requireMd5(client);

@@ -1,6 +1,6 @@
 /**
  * The revisions of the `strata_shards` schema. From revision 2, each adds an empty table `revision_N` as its marker.
- * The earlier markers stay, because the shim and earlier releases look for them.
+ * The earlier markers stay, because the shim looks for them.
  */
 
 /** The revision that this release installs. */

@@ -59,8 +59,8 @@ export interface Column {
   /** True if the column's sequence is too small to give each shard its own range of values. */
   readonly hasSmallSequence: boolean;
   /**
-   * The SQL name of the sequence that fills the column, if no two shards can draw the same value from it. Absent from
-   * catalogs that earlier releases stored.
+   * The SQL name of the sequence that fills the column, if no two shards can draw the same value from it. A stored
+   * catalog can lack it.
    */
   readonly idSequence?: string | null;
 }
@@ -70,7 +70,7 @@ export interface UniqueIndex {
   readonly name: string;
   /** The columns that the index compares for equality. Indexed expressions are left out. */
   readonly columns: readonly string[];
-  /** True for NULLS NOT DISTINCT. Absent from catalogs that earlier releases stored. */
+  /** True for NULLS NOT DISTINCT. A stored catalog can lack it. */
   readonly hasEqualNulls?: boolean;
 }
 
@@ -92,7 +92,7 @@ export interface Routine {
   readonly volatility: 'i' | 's' | 'v';
   /** True if the routine is part of Postgres, or is written in C. */
   readonly isSystem: boolean;
-  /** True for a member of an extension. Absent from catalogs that earlier releases stored. */
+  /** True for a member of an extension. A stored catalog can lack it. */
   readonly isOfExtension?: boolean;
   /** The argument that the user has declared to be the shard key (key-arguments.ts). */
   readonly keyArgument?: { readonly declared: string; readonly name: string | null; readonly position: number };
