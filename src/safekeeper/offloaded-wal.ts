@@ -78,7 +78,11 @@ export class OffloadedWal {
       const best = longest((await this.#list(segmentPrefix(tenantId, timelineId, lsn))).filter(holds(lsn)));
       return best && this.#get(best);
     };
-    return pRetry(find, { retries: FIND_ATTEMPTS - 1, minTimeout: 0, shouldRetry: ({ error }) => isObjectError(error, 'not-found') });
+    return pRetry(find, {
+      retries: FIND_ATTEMPTS - 1,
+      minTimeout: 0,
+      shouldRetry: ({ error }) => isObjectError(error, 'not-found'),
+    });
   }
 
   /** Returns true if the object store has any WAL of the timeline. */

@@ -1,6 +1,8 @@
 /**
  * A keyed mutex. Work with the same key runs one task at a time, in request order. Different keys do not wait for each
  * other.
+ *
+ * A caller that awaits `run` resumes before the key's next task begins. With p-limit, the next task would begin first.
  */
 export class KeyedMutex {
   readonly #tails = new Map<string, Promise<unknown>>();

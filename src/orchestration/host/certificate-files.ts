@@ -1,5 +1,5 @@
 /**
- * Loads a TLS certificate from files: the operator's, or the self-signed one of a data directory that predates Strata's
+ * Loads a TLS certificate from files: the operator's, or the self-signed one of a data directory without Strata's
  * CA. When the files are renewed externally (certbot, cp, a changed symlink), servers switch to the new certificate. An
  * invalid pair, such as a partly written one, is ignored.
  */

@@ -39,8 +39,7 @@ export async function openCertificates(options: CertificatesOptions): Promise<Ce
   const directory = join(options.dataDirectory, 'tls');
   const { authorityFiles, isRoot, openClientAuthority } = await import('./client-authority.ts');
   const own = authorityFiles(directory);
-  // A data directory that predates the CA has a self-signed certificate. Keep using it, because clients may have pinned
-  // it.
+  // Keep using a self-signed certificate in the data directory, because clients may have pinned it.
   if (existsSync(own.certFile) && !isRoot(readCertificate(own, REPLACE).cert)) {
     return certificateOfFiles(own, REPLACE, options);
   }
