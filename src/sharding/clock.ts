@@ -1,6 +1,10 @@
 /** Orders the steps of a two-phase commit by the clocks of the shards (docs/internals/sharding.md). */
+import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { CLOCK_DIFFERENCE_MAX_US } from '../api/shards/layout.ts';
+
+/** The clock is read at least this often, so that no timeout of the session ends the wait. */
+const PAUSE_MS_MAX = 1000;
 
 /**
  * Waits until the Postgres server's clock is past `timeUs`, and returns its current time in microseconds. Each step of
@@ -8,11 +12,10 @@ import { CLOCK_DIFFERENCE_MAX_US } from '../api/shards/layout.ts';
  * clocks differ. A time that is more than two minutes ahead is not awaited, because the clock was set back since.
  */
 export async function clockAfter(client: Client, timeUs = 0): Promise<number> {
-  const { rows } = await client.query<{ us: number }>(
-    `SELECT (extract(epoch FROM clock_timestamp()) * 1e6)::float8 AS us
-     FROM pg_sleep_until(
-       CASE WHEN $1::float8 - $2::float8 < extract(epoch FROM clock_timestamp()) THEN to_timestamp($1) END)`,
-    [(timeUs + 1) / 1e6, CLOCK_DIFFERENCE_MAX_US / 1e6],
-  );
-  return rows[0]!.us;
+  for (;;) {
+    const text = 'SELECT (extract(epoch FROM clock_timestamp()) * 1e6)::float8 AS us';
+    const { us } = (await client.query<{ us: number }>(text)).rows[0]!;
+    if (us > timeUs || timeUs - us > CLOCK_DIFFERENCE_MAX_US) return us;
+    await sleep(Math.min((timeUs - us) / 1000, PAUSE_MS_MAX));
+  }
 }
