@@ -1,6 +1,7 @@
 /** Explores all states of small clusters. `npm run simulate -- --explore` accepts larger bounds. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
+import { slow } from '../extent.ts';
 import { explore, SMALL_BOUNDS } from './explore.ts';
 import type { Bounds, ExploredBug } from './explored-world.ts';
 import { Violation } from './invariants.ts';
@@ -14,7 +15,7 @@ test('invariants hold in all states of 2 proposers and 3 acceptors, with 2 terms
 
 const MOVING: Bounds = { ...SMALL_BOUNDS, acceptors: 2, memberSets: [[0], [1]] };
 
-test('invariants hold in all states of 2 proposers while one acceptor replaces another', (context) => {
+test('invariants hold in all states of 2 proposers while one acceptor replaces another', slow(), (context) => {
   const { states, steps, depth, isComplete } = explore(MOVING);
   context.diagnostic(`${states} states by ${steps} steps, up to ${depth} deep`);
   assert(isComplete);

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { DEBIAN_BIN_DIR, noDebianPostgis } from '../../../test/clients/programs.ts';
+import { slow } from '../../../test/extent.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { OWN_PATH } from '../core/owners-path.ts';
 import { readCells } from '../core/tables.ts';
@@ -14,7 +15,7 @@ const insert = (srid: number): string => `INSERT INTO public.spatial_ref_sys (sr
 
 test(
   "a diff and a merge ignore PostGIS' own rows in spatial_ref_sys, but not users' rows",
-  { skip: noDebianPostgis },
+  slow(noDebianPostgis),
   async () => {
     await using postgres = new VanillaPostgres(15, undefined, DEBIAN_BIN_DIR);
     await postgres.initdb();

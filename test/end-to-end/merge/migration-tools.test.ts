@@ -11,6 +11,7 @@ import { after, before, test } from 'node:test';
 import { promisify } from 'node:util';
 import knex, { type Knex } from 'knex';
 import { DEBIAN_PYTHON, noDjango } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
 
@@ -48,7 +49,7 @@ function pull(from: string, into: string): void {
   cpSync(join(checkouts, from), join(checkouts, into), { recursive: true });
 }
 
-test('Django models added on two branches merge, and later migrations run', { skip: noDjango }, async () => {
+test('Django models added on two branches merge, and later migrations run', slow(noDjango), async () => {
   const migrate = ['makemigrations shop', 'migrate'];
   await django('main', ['Item'], ...migrate, 'grant add_item');
   for (const name of ['ann', 'bob']) {
