@@ -436,6 +436,11 @@ export class LocalComputes implements ComputeLifecycle {
     return this.#computes;
   }
 
+  /** The primaries that are running or stopping. */
+  get primaries(): Compute[] {
+    return [...this.#computes.values(), ...this.#ending.keys()].filter((compute) => compute instanceof Compute);
+  }
+
   /** Returns whether the endpoint's compute is starting, running or stopping. */
   isInUse(endpointId: string): boolean {
     return this.#computes.has(endpointId) || [...this.#changes.values()].includes(endpointId);
@@ -531,7 +536,7 @@ export class LocalComputes implements ComputeLifecycle {
     // Postgres crashes if it cannot write its shutdown checkpoint, and a crash empties the unlogged tables.
     const { freeBytes, requiredBytes } = readDiskSpace(this.#options.directory.computesDir);
     const lacksRoom = freeBytes < requiredBytes / 8;
-    // A single machine can hold the rows for the next start. In a cluster, that start can be on another host.
+    // A single machine can hold the rows for the next start. In a cluster, they would tie the endpoint to this host.
     const isCutOff = this.#options.clusterStorage !== undefined && compute.isWalBlocked;
     return (lacksRoom || isCutOff) && compute.localRelations.hasUnlogged();
   }

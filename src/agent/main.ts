@@ -24,6 +24,8 @@ export interface AgentConfig extends Omit<LocalComputesOptions, 'ownWal' | 'held
   /** The directory for files that must survive a restart. */
   readonly dataDirectory: string;
   readonly isInPod?: boolean;
+  /** Given if the caller needs it before the agent has started. */
+  readonly held?: HeldUnlogged;
 }
 
 export interface LocalAgent extends Agent {
@@ -52,7 +54,7 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
   // disk is full, the safekeepers cannot accept it, so each branch's WAL is sent only when its head is first needed.
   if (disk.level !== 'exhausted') await ownWal.flushAllFinalWal();
   const { computesDir } = directory;
-  const held = new HeldUnlogged(computesDir, log);
+  const held = config.held ?? new HeldUnlogged(computesDir, log);
   await migrateKeptCaches({ computesDir, held, user: environment.user, log });
   const groups = new Cgroups(directory.runDir, log, config.isInPod);
   const computes: LocalComputes = new LocalComputes({

@@ -67,7 +67,8 @@ function runningComputes(projectCount: number) {
     return { row: { role: 'agent' }, state: 'up', session } as unknown as ClusterNode;
   });
   const link = Object.assign(new EventEmitter(), { nodes: () => agents });
-  const computes = new ComputeTable({ link, log: { info: () => {} } } as unknown as ComputeTableOptions);
+  const metadata = { all: () => [] };
+  const computes = new ComputeTable({ link, metadata, log: { info: () => {} } } as unknown as ComputeTableOptions);
   computes.lastAgentOf = (endpointId) => agents[Number(endpointId) % AGENTS];
   computes.follow(() => true);
   return { computes, agents, link };

@@ -67,6 +67,8 @@ export interface AgentServiceOptions {
   readonly isDiskFull: () => boolean;
   /** Sends a report to the control plane immediately. */
   readonly notify: () => void;
+  /** Awaited before the reply to each start or stop of a compute, whether or not it succeeded. */
+  readonly beforeReply?: () => Promise<void>;
   /** Called after each compute start, whether or not it succeeded. */
   readonly onStart?: ((endpointId: string) => void) | undefined;
 }
@@ -166,7 +168,7 @@ export class AgentService {
     return this.#locks.run(endpointId, async () => {
       const { computes } = this.#options.agent;
       const usedExtensions = extensionsUsedBy(computes.all.get(endpointId));
-      const result = await work();
+      const result = await work().finally(this.#options.beforeReply);
       return { result, usedExtensions, memory: await computes.memory(), sequence: this.#sequence };
     });
   }

@@ -33,6 +33,7 @@ import {
 import { sendAllowedExtensions } from './allowed-extensions.ts';
 import { ExtensionPlacement } from './extension-placement.ts';
 import { chooseAgent, type PlacementWishes } from './placement.ts';
+import { UnloggedHolders } from './unlogged-holders.ts';
 
 export interface ComputeTableOptions {
   readonly link: LinkServer;
@@ -92,6 +93,7 @@ const STRAY_WAIT_MS = 2_000;
 export class ComputeTable {
   /** The pool of single-project agents (compute pods). Undefined if agents are shared between projects. */
   pool: AgentPool | undefined;
+  readonly holders: UnloggedHolders;
   readonly #options: ComputeTableOptions;
   /** Running computes, by endpoint ID. */
   readonly #entries = new WatchedMap<Entry>(() => this.#forgetViews());
@@ -115,6 +117,11 @@ export class ComputeTable {
   constructor(options: ComputeTableOptions) {
     this.#options = options;
     this.#extensions = new ExtensionPlacement(options.metadata);
+    this.holders = new UnloggedHolders({
+      ...options,
+      agentOfPrimary: (timelineId) => this.#primaryOf(timelineId)?.node,
+      lastAgentOf: (endpointId) => this.lastAgentOf(endpointId),
+    });
   }
 
   /** Starts processing the agents' reports, beginning with those already received. */
@@ -237,8 +244,9 @@ export class ComputeTable {
       try {
         if (spec.readOnly && !spec.isPointInTime) await this.#prepareForReplica(spec.timelineId);
         const launch = (node: ClusterNode) => this.#launch(spec, node);
-        if (on !== undefined || this.pool === undefined)
-          return await launch(on ?? this.#place(spec, await this.#agentsFor(spec)));
+        const chosen = on ?? (spec.readOnly ? undefined : await this.holders.requiredAgentOf(spec.timelineId));
+        if (chosen !== undefined || this.pool === undefined)
+          return await launch(chosen ?? this.#place(spec, await this.#agentsFor(spec)));
         return await this.pool.place(spec, spec.readOnly && this.#primaryOf(spec.timelineId)?.node, launch);
       } catch (error) {
         this.#leaveSealer(spec);
@@ -334,6 +342,12 @@ export class ComputeTable {
     const { complete } = this.#options;
     const { endpointId } = spec;
     assert(node.row.pod_uid === null || node.row.project_id === spec.projectId, 'a pod serves only its own project');
+    const holder = spec.readOnly ? undefined : this.holders.agentOf(spec.timelineId);
+    if (holder !== undefined && holder !== node)
+      throw new StrataError(
+        'unavailable',
+        `only ${holder.name} has the rows of this branch's unlogged tables: try again`,
+      );
     this.recordPlacement(endpointId, node);
     const prepared = Promise.all([complete(spec, node), this.sendAllowedExtensions(node)]);
     const start = prepared.then(([completed]) => hostOf(node).start(completed));

@@ -230,6 +230,7 @@ export class ComputePods implements AgentPool {
     const { listing } = monitor;
     const revision = listing?.spares?.spec.template.metadata.annotations?.[REVISION];
     const given = table.givenByAgent();
+    const held = table.holders.branchesByAgent();
     const nowMs = performance.now();
     return link.nodes('agent').flatMap((node) => {
       const { name, row, state } = node;
@@ -254,6 +255,7 @@ export class ComputePods implements AgentPool {
         endpointId: endpoints[0]?.endpointId,
         endpointCount: endpoints.length,
         hiddenCount: computes.length - endpoints.length,
+        holdsUnlogged: held.has(name),
         hasRoom: memory !== undefined && freeBytes(memory) >= memory.wakeBytes,
         unusedMs: nowMs - memo.usedAtMs,
       };

@@ -34,6 +34,12 @@ test("a wake prefers the endpoint's last pod, unless that pod is unhealthy or ou
   assert.equal(choose([pod('spare'), own('last', { isOutdated: true })], { preferred: 'last' }), 'spare');
 });
 
+test("a pod that holds a branch's unlogged rows is neither deleted nor given to another endpoint", () => {
+  const pods = [pod('spare'), own('holder', { holdsUnlogged: true, isOutdated: true, unusedMs: 5_000 })];
+  assert.deepEqual(podsToDelete(pods, { lingerMs: 1_000, isStarved: true, sinceRestartMs: Infinity }), []);
+  assert.equal(choose(pods.slice(1)), undefined);
+});
+
 test('after a failed start, a wake prefers another pod, on another host', () => {
   const wishes = { preferred: 'last', failedOn: 'last' };
   assert.equal(choose([own('last'), own('sibling'), pod('far', { host: 'b' })], wishes), 'far');

@@ -25,6 +25,8 @@ export interface ComputePod {
    */
   readonly endpointCount: number;
   readonly hiddenCount: number;
+  /** True if the pod has the only copy of a branch's unlogged rows. It is then reserved for that branch. */
+  readonly holdsUnlogged?: boolean;
   /** True if the pod has enough memory for one more compute. */
   readonly hasRoom: boolean;
   /** Time since the pod last had a compute or, for a spare, since it was last up and not evacuated. */
@@ -78,7 +80,7 @@ export function choosePod<T extends ComputePod>(pods: readonly T[], wishes: PodP
   let chosen: readonly T[] = pods.filter(
     (pod) => pod.state === 'up' && !pod.isRetired && isFree(pod) && (pod.projectId ?? projectId) === projectId,
   );
-  chosen = chosen.filter((pod) => pod.isEvacuated !== true);
+  chosen = chosen.filter((pod) => pod.isEvacuated !== true && pod.holdsUnlogged !== true);
   chosen = narrow(chosen, (pod) => !pod.isUnsound);
   // Avoid the pod of a failed start, and its node. The pod is not deleted, because the cause may be the endpoint's own
   // settings, and each retry would then use up a spare.
@@ -107,6 +109,7 @@ export function podsToDelete<T extends ComputePod>(pods: readonly T[], facts: De
   const unused = live.filter((pod) => {
     if (pod.projectId === null)
       return (pod.state === 'down' || pod.isEvacuated === true) && pod.unusedMs >= SPARE_DOWN_TIMEOUT_MS;
+    if (pod.holdsUnlogged === true) return false;
     return !isInUse(pod) && (pod.isOutdated || facts.isStarved || pod.unusedMs >= facts.lingerMs);
   });
   const hasNewSpare = live.some((pod) => isSpare(pod) && !pod.isOutdated);

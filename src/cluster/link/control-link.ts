@@ -16,6 +16,7 @@ import type { Logger } from '../../base/log.ts';
 import { invocationHandlers } from '../../base/net/invocations.ts';
 import { allow } from '../../base/net/rpc.ts';
 import type { CallOptions, RpcConnection, RpcMethod, RpcReply } from '../../base/net/rpc-connection.ts';
+import { unlessAborted } from '../../base/time-limit.ts';
 import type { TokenHolder } from '../../base/trust/credentials.ts';
 import { Identity } from '../../base/trust/identity.ts';
 import type { Roster } from '../../base/trust/revocations.ts';
@@ -31,6 +32,7 @@ import {
   type GroupOrders,
   type ProbeFailure,
   toSafekeeperSet,
+  type UnloggedReport,
   type Welcome,
 } from './protocol.ts';
 
@@ -79,6 +81,7 @@ export class ControlLink extends EventEmitter<LinkEvents> {
    */
   readonly welcome: Promise<Welcome>;
   probeFailures: () => readonly ProbeFailure[] = () => [];
+  unlogged: (() => UnloggedReport) | undefined;
   readonly #options: ControlLinkOptions;
   readonly #first = Promise.withResolvers<Welcome>();
   readonly #incarnation = randomUUID();
@@ -198,6 +201,17 @@ export class ControlLink extends EventEmitter<LinkEvents> {
       this.#options.log.warn({ err: error }, 'could not send a heartbeat');
       connection.close();
     });
+  }
+
+  /** Resolves to true once the control plane has processed a new heartbeat, or to false after `timeoutMs`. */
+  async confirmHeartbeat(timeoutMs: number): Promise<boolean> {
+    const signal = AbortSignal.any([AbortSignal.timeout(timeoutMs), this.#closing.signal]);
+    while (!signal.aborted) {
+      const connection = this.#connection;
+      if (connection && (await unlessAborted(this.#beat(connection), signal).catch(() => false))) return true;
+      await sleep(RETRY_MS, undefined, { signal }).catch(() => {});
+    }
+    return false;
   }
 
   /**
@@ -324,15 +338,16 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     }
   }
 
-  async #beat(connection: RpcConnection): Promise<void> {
+  /** Resolves to false if the heartbeat was dropped. */
+  async #beat(connection: RpcConnection): Promise<boolean> {
     const offer = this.#offer;
     const report = await offer?.report?.();
     // Drop this heartbeat if the node started or stopped offering its services while the status report was being built.
     // A newer heartbeat was sent when that happened.
-    if (offer !== this.#offer) return;
+    if (offer !== this.#offer) return false;
     const settled = this.#safekeeperGroups.flatMap(({ settledVersions }) => [...settledVersions]);
-    const failures = this.probeFailures();
-    const heartbeat: Heartbeat = { isReady: offer !== undefined, report, settled, failures, nowMs: Date.now() };
+    const [failures, unlogged, isReady] = [this.probeFailures(), this.unlogged?.(), offer !== undefined];
+    const heartbeat: Heartbeat = { isReady, report, settled, failures, unlogged, nowMs: Date.now() };
     const reply = (await connection.call('heartbeat', heartbeat)).result as HeartbeatReply;
     this.#answeredAtMs = performance.now();
     this.#isAnnounced ||= heartbeat.isReady;
@@ -343,6 +358,7 @@ export class ControlLink extends EventEmitter<LinkEvents> {
     this.#follow(reply.safekeeperGroups);
     this.#learn(reply.controlAddresses);
     for (const route of reply.routes ?? []) this.emit('route', route);
+    return true;
   }
 
   #follow(groups: readonly GroupOrders[] = []): void {

@@ -109,8 +109,17 @@ export interface Heartbeat {
    */
   readonly settled?: readonly (readonly [timelineId: string, version: number])[];
   readonly failures?: readonly ProbeFailure[];
+  /** An agent also sends this while it is starting or stopping. */
+  readonly unlogged?: UnloggedReport | undefined;
   /** The node's current time. */
   readonly nowMs?: number;
+}
+
+/** The timelines whose unlogged rows only this agent has (agents/unlogged-holders.ts). */
+export interface UnloggedReport {
+  readonly held: readonly { readonly timelineId: string; readonly endpointId: string }[];
+  /** While the agent stops, the timelines whose rows are neither stored nor held yet. */
+  readonly stopping: readonly string[];
 }
 
 /** A probe of the node that is failing, or has not been answered yet (prober.ts). */

@@ -26,6 +26,7 @@ import { Installations } from '../../compute/process/installations.ts';
 import { provideLocale } from '../../compute/process/provided-locale.ts';
 import { ShimLibrary } from '../../compute/shim/library.ts';
 import { TimelineCredentials } from '../../compute/timeline-credentials.ts';
+import { HeldUnlogged } from '../../compute/wal/held-unlogged.ts';
 import { LeaseFiles } from '../../compute/wal/lease-files.ts';
 import { computeMetrics, COMPUTES_MAX } from '../../orchestration/metrics.ts';
 import { loadNativeSockets } from '../../proxy/native/native.ts';
@@ -33,6 +34,7 @@ import { AgentService } from '../agents/agent-service.ts';
 import { AgentStorage } from '../agents/agent-storage.ts';
 import { cutOffCheck } from '../agents/cut-off.ts';
 import { logCopier } from '../agents/log-copier.ts';
+import { UnloggedReporter } from '../agents/unlogged-reporter.ts';
 import type { ControlLink } from '../link/control-link.ts';
 import type { Probe } from '../link/prober.ts';
 import { type Orders, secondAddress } from '../link/protocol.ts';
@@ -47,6 +49,8 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
   const { cleanup } = context;
   const node = await openNode(options, context);
   const { link, directory, log } = node;
+  const held = new HeldUnlogged(directory.computesDir, log);
+  const unlogged = new UnloggedReporter(link, held, log);
   const { name, orders } = await node.joined();
   const disk = new DiskMonitor([directory.path, directory.computesDir], new DiskReserve(directory.path), log);
   disk.start();
@@ -64,7 +68,7 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
     resolveHost(host).catch(() => {});
   const stopped = new AbortController();
   cleanup.add(() => stopped.abort());
-  const agent = await startLocalAgent(options, { ...node, disk, relay, storage }, orders, context);
+  const agent = await startLocalAgent(options, { ...node, disk, relay, storage, held }, orders, context);
   agent.computes.onQuestion(async (endpointId, question, signal) => {
     const { result } = await link.call(
       question.kind === 'nodes' ? 'computeNodes' : 'question',
@@ -77,6 +81,7 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
     agent,
     isDiskFull: () => disk.level !== 'ok',
     notify: () => link.sendHeartbeat(),
+    beforeReply: () => unlogged.confirm(),
     onStart: LOGS_TO_STDERR ? logCopier(directory.logsDir, stopped.signal) : undefined,
   });
   const gateway = await openGateway({
@@ -94,7 +99,7 @@ export async function startClusterAgent(options: NodeRunOptions, context: RoleCo
     metrics: () => computeMetrics([...agent.computes.all].slice(0, COMPUTES_MAX)),
   });
   // At shutdown, this stops the control plane from starting new computes here while the running ones are suspended.
-  cleanup.add(() => link.withdraw());
+  cleanup.add(() => unlogged.stop(agent.computes));
   return { isReady: () => link.isAnnounced };
 }
 
@@ -111,11 +116,12 @@ interface AgentParts extends Node {
   readonly disk: DiskMonitor;
   readonly relay: StorageRelay;
   readonly storage: AgentStorage;
+  readonly held: HeldUnlogged;
 }
 
 async function startLocalAgent(
   options: NodeRunOptions,
-  { link, directory, user, disk, relay, storage, log }: AgentParts,
+  { link, directory, user, disk, relay, storage, held, log }: AgentParts,
   orders: Orders,
   { cleanup, progress, signal }: RoleContext,
 ): Promise<LocalAgent> {
@@ -166,7 +172,7 @@ async function startLocalAgent(
   const certificates = certificatesOver(link);
   const config = { dataDirectory: directory.path, directory, disk, installations, certificates, environment };
   return startAgent(
-    { ...config, domains, isInPod, memoryLimitBytes, diskLimitBytes, clusterStorage: storage, progress, log },
+    { ...config, domains, isInPod, memoryLimitBytes, diskLimitBytes, clusterStorage: storage, held, progress, log },
     cleanup,
   );
 }

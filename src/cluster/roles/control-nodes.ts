@@ -8,6 +8,7 @@ import { StrataError } from '../../base/errors.ts';
 import { formatCount } from '../../base/format.ts';
 import type { Metric } from '../../base/metrics.ts';
 import type { Token } from '../../base/trust/credentials.ts';
+import { requireAccepted } from '../../control/core/consent.ts';
 import type { Metadata } from '../../control/metadata/metadata.ts';
 import type { ComputeTable } from '../agents/compute-table.ts';
 import { freeBytes } from '../agents/placement.ts';
@@ -117,7 +118,7 @@ export function isNeededPageserver(
   return !hasPeer || [...attachments.rows.values()].some(({ node_id: owner }) => owner === name);
 }
 
-async function removeNode({ link, attachments }: NodeAdminOptions, name: string): Promise<void> {
+async function removeNode({ link, table, attachments }: NodeAdminOptions, name: string): Promise<void> {
   const node = link.nodes().find((each) => each.name === name);
   if (node === undefined) {
     throw new StrataError(
@@ -136,6 +137,13 @@ async function removeNode({ link, attachments }: NodeAdminOptions, name: string)
   if (node.state !== 'down') throw new StrataError('conflict', `${name} is ${node.state}, not down: stop it first`);
   if (isNeededPageserver(node, { link, attachments })) {
     throw new StrataError('conflict', `no other pageserver has taken over from ${name} yet: start one first`);
+  }
+  const held = table.holders.branchesByAgent().get(name);
+  if (held !== undefined) {
+    const message =
+      `only ${name} has the rows of the unlogged tables of ${held.join(', ')}, so its removal empties them; ` +
+      'to keep them, start that agent, and restart the endpoints of those branches';
+    requireAccepted([{ name: 'accept_loss', message }]);
   }
   link.remove([node]);
   await link.revoked();

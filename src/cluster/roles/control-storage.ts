@@ -169,9 +169,17 @@ function connectAgents(
   const { link, metadata, identity: token, issuer, log } = parts;
   const closing = new AbortController();
   cleanup.add(() => closing.abort());
-  const seal = (timelineId: string, signal: AbortSignal) =>
-    sealWal({ pageserver: pageservers.client, safekeepers: groups.of(timelineId), token, log }, timelineId, signal);
-  const table = new ComputeTable({
+  const seal = async (timelineId: string, signal: AbortSignal): Promise<void> => {
+    const holder = table.holders.agentOf(timelineId);
+    if (holder !== undefined)
+      throw new StrataError('conflict', `the last WAL of the branch is still on ${holder.name}`);
+    await sealWal(
+      { pageserver: pageservers.client, safekeepers: groups.of(timelineId), token, log },
+      timelineId,
+      signal,
+    );
+  };
+  const table: ComputeTable = new ComputeTable({
     ...{ link, metadata, log },
     sealer: new WalSealer(seal, closing.signal, log),
     complete: async (spec, { holder }) => ({

@@ -33,10 +33,13 @@ import type { UnixUser } from '../process/installation.ts';
 import { appendLocalWal } from './own-wal.ts';
 import type { UnstoredFiles } from './unlogged-pages.ts';
 
-/** A compute whose Postgres has completed its shutdown checkpoint. */
-export interface StoppedCompute {
+export interface HeldOrigin {
   readonly timelineId: string;
   readonly endpointId: string;
+}
+
+/** A compute whose Postgres has completed its shutdown checkpoint. */
+export interface StoppedCompute extends HeldOrigin {
   readonly instanceDir: string;
 }
 
@@ -66,6 +69,7 @@ const CRC_DIGITS = 8;
 export class HeldUnlogged {
   readonly #directory: string;
   readonly #log: Logger;
+  #listed: readonly HeldOrigin[] | undefined;
 
   constructor(computesDir: string, log: Logger) {
     this.#directory = join(computesDir, 'unlogged');
@@ -74,6 +78,14 @@ export class HeldUnlogged {
 
   has(timelineId: string): boolean {
     return this.#find(timelineId) !== undefined;
+  }
+
+  /** Lists the completely held relations. Returns the same array until they change, and reads no disk for it. */
+  list(): readonly HeldOrigin[] {
+    return (this.#listed ??= listIfExists(this.#directory)
+      .filter((name) => existsSync(join(this.#directory, name, RECORD_FILE)))
+      .map((name) => name.split('.') as [string, string])
+      .map(([timelineId, endpointId]) => ({ timelineId, endpointId })));
   }
 
   /** Moves the files out of the compute's directory, which cannot be reused afterwards. */
@@ -90,6 +102,7 @@ export class HeldUnlogged {
     }
     for (const path of flushed) await syncDirectory(path);
     await writeRecord(directory, { ...held, version: VERSION });
+    this.#listed = undefined;
   }
 
   /**
@@ -119,6 +132,7 @@ export class HeldUnlogged {
     const directory = this.#find(timelineId);
     if (directory === undefined) return;
     await rm(directory, { recursive: true, force: true });
+    this.#listed = undefined;
     await syncDirectory(this.#directory);
   }
 

@@ -418,6 +418,7 @@ const COLUMNS: { [Table in keyof Tables]: { [Column in keyof Tables[Table]]: Des
   consumption_lsns: { timeline_id: 'string', lsn: 'number' },
   consumption_beginnings: { at: 'number' },
   placements: { endpoint_id: 'string', node_id: 'string' },
+  unlogged_holders: { timeline_id: 'string', node_id: 'string' },
   ids_moves: { timeline_id: 'string', lsn: 'number', ids_ahead: 'number' },
   merges: {
     sequence: 'generated',

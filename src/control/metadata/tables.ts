@@ -50,6 +50,7 @@ export interface Tables extends HistoryTables {
   readonly settings: SettingsTable;
   readonly nodes: NodesTable;
   readonly placements: PlacementsTable;
+  readonly unlogged_holders: UnloggedHoldersTable;
   readonly attachments: AttachmentsTable;
   readonly shard_layouts: ShardLayoutsTable;
 }
@@ -763,6 +764,12 @@ interface NodesTable {
  */
 interface PlacementsTable {
   readonly endpoint_id: string;
+  readonly node_id: string;
+}
+
+/** The agent that has the only copy of a timeline's unlogged rows (cluster/agents/unlogged-holders.ts). */
+interface UnloggedHoldersTable {
+  readonly timeline_id: string;
   readonly node_id: string;
 }
 

@@ -16,8 +16,12 @@ test('unlogged rows survive a wake on another host, a fast-forward and an upgrad
   await cluster.sql(uri, 'CREATE UNLOGGED TABLE carts (id serial PRIMARY KEY); INSERT INTO carts DEFAULT VALUES');
   const [{ id }] = JSON.parse(await cli('endpoints list --output json')) as [{ id: string }];
   const first = (await cluster.agentOf(id))!;
-  await cluster.stop(first);
-  await cluster.sql(uri, 'INSERT INTO carts DEFAULT VALUES');
+  // The client arrives while the first agent is still storing the rows.
+  await cluster.sql(uri, "CREATE UNLOGGED TABLE pads AS SELECT repeat('x', 1000) FROM generate_series(1, 50000)");
+  const stopped = cluster.stop(first);
+  await waitUntil(async () => (await cluster.agentOf(id)) !== first, 'the agent is stopping');
+  await cluster.sql(uri, 'INSERT INTO carts DEFAULT VALUES; DROP TABLE pads');
+  await stopped;
   assert.notEqual(await cluster.agentOf(id), first);
   assert.equal(await sum(), '3');
 
@@ -35,7 +39,7 @@ test('unlogged rows survive a wake on another host, a fast-forward and an upgrad
 });
 
 test('without a quorum, a suspend is rejected, and a stopping agent keeps the rows', slow(noMinio), async (context) => {
-  const cluster = await TestCluster.start({ agents: 1 });
+  const cluster = await TestCluster.start({ agents: 2 });
   context.after(() => cluster.destroy());
   const uri = await cluster.connectionString();
   await cluster.sql(uri, 'CREATE UNLOGGED TABLE carts AS SELECT 7 AS n');
@@ -51,6 +55,32 @@ test('without a quorum, a suspend is rejected, and a stopping agent keeps the ro
   assert.equal(cluster.postmasterCount(id), 1);
 
   await cluster.stop(agent);
-  await Promise.all([...safekeepers, agent].map((name) => cluster.start(name)));
+  await cluster.kill('control');
+  await Promise.all([...safekeepers, 'control'].map((name) => cluster.start(name)));
+  const wayOut = new RegExp(`only ${agent} on .* is down: start that agent, or .*strata cluster remove ${agent}`);
+  await assert.rejects(cluster.sql(uri, 'TABLE carts'), wayOut);
+  await assert.rejects(cluster.cli(['cluster', 'remove', agent]), /its removal empties them[^]*--accept-loss/);
+  // A replica must not seal the WAL, which would outdate the rows.
+  const created = await cluster.cli(['endpoints', 'create', 'main', '--read-only', '--output', 'json']);
+  await cluster.sql(await cluster.connectionString((JSON.parse(created.stdout) as { id: string }).id), 'SELECT 1');
+  await cluster.start(agent);
   assert.equal(await cluster.sql(uri, 'TABLE carts'), '7');
+
+  await cluster.kill(agent);
+  await waitUntil(async () => (await cluster.agentOf(id)) !== agent, 'the agent is down');
+  assert.equal(await cluster.sql(uri, 'SELECT count(*) FROM carts'), '0');
+});
+
+test('the removal of an agent abandons the rows that it holds', slow(noMinio), async (context) => {
+  const cluster = await TestCluster.start({ agents: 2 });
+  context.after(() => cluster.destroy());
+  const uri = await cluster.connectionString();
+  await cluster.sql(uri, 'CREATE UNLOGGED TABLE carts AS SELECT 7 AS n');
+  const agent = (await cluster.nodes()).find((node) => node.endpoint_ids?.length === 1)!.name;
+  const safekeepers = ['safekeeper-1', 'safekeeper-2', 'safekeeper-3'];
+  for (const name of safekeepers) await cluster.kill(name);
+  await cluster.stop(agent);
+  await Promise.all(safekeepers.map((name) => cluster.start(name)));
+  await cluster.cli(['cluster', 'remove', agent, '--accept-loss']);
+  assert.equal(await cluster.sql(uri, 'SELECT count(*) FROM carts'), '0');
 });

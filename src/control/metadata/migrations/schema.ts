@@ -840,6 +840,7 @@ export const MIGRATIONS: readonly string[] = [
   // It also adds what is known about a followed source's application, and the watch after a cutover.
   // It adds the commit time and the LSNs at which a shard layout began, which are unknown for earlier layouts.
   // It marks the next job as unknown for the endpoints that jobs did not wake, so that production's are read once.
+  // It adds the agents of a cluster that hold unlogged rows.
   `
   ALTER TABLE restores ADD COLUMN removed_timeline_id TEXT;
   ALTER TABLE follows ADD COLUMN application TEXT;
@@ -847,6 +848,10 @@ export const MIGRATIONS: readonly string[] = [
   ALTER TABLE follows ADD COLUMN sealed_late_writes BLOB;
   ALTER TABLE shard_layouts ADD COLUMN commit_us INTEGER;
   ALTER TABLE shard_layouts ADD COLUMN switch_lsns TEXT;
+  CREATE TABLE unlogged_holders (
+    timeline_id TEXT PRIMARY KEY,
+    node_id TEXT NOT NULL REFERENCES nodes (id) ON DELETE CASCADE
+  ) STRICT;
   UPDATE endpoints SET next_job_at = 0
     WHERE settings LIKE '%"cron.database_name"%' AND settings NOT LIKE '%"strata.wake_for_jobs":"on"%';
   `,
