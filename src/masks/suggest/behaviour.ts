@@ -1,19 +1,24 @@
 /**
- * Recognizes the texts by which an application selects its behaviour: types, providers, references to rows, and names
- * that its code or configuration repeats. A mask on one of them breaks pages without any error in the copy, so a draft
- * never chooses it silently.
+ * Recognizes the texts by which an application selects its behaviour: types, providers, routes, schedules, references
+ * to rows, and names that its code or configuration repeats. A mask on one of them breaks pages without any error in
+ * the copy, so a draft never chooses it silently.
  */
 import * as names from '../core/column-names.ts';
 import { UUID } from '../values/scalar-mask.ts';
 import { hasPersonalName, isSensitiveName } from './attributes.ts';
 import { type Drafted, hasKeep } from './joins.ts';
 import { kindOfValues, shareOf } from './sampled-values.ts';
+import { cronPatternOf, isRecurrence, isTimeZone } from './schedules.ts';
 import { isOneOf, keepingSeen, textOf } from './seen-codes.ts';
 import { type Guess, HASH, LOOKUP_ROWS_MAX, type Subject, TEXT_TYPE } from './subject.ts';
 
 const PROGRAM_PARTS = names.ending(`adapter app application callback carrier command component connector controller
   discriminator dtype feature field flavou?r func function gateway handler hook integration job plugin processor realm
-  renderer resource route service table task transport trigger variant view widget worker workflow`);
+  renderer resource route service table task transport trigger variant view widget worker workflow
+  binding broker consumer exchange routing stream topic vhost cadence cron crontab recurrence rrule schedule
+  time_?zone tz tzid calendar charset collation culture`);
+/** Matches a locale with a region, and a routing pattern such as `orders.*.eu`. */
+const SELECTOR_VALUE = /^[a-z]{2}[_-][A-Z]{2}([.@][\w-]{1,12})?$|^(?=.*[*#])([\w-]+|[*#])(\.([\w-]+|[*#]))+$/;
 /** Matches `sale.order,12`, `User:12` and `gid://shop/User/12`, in JavaScript and in Postgres. */
 const REFERENCE = `^([A-Za-z].*[A-Za-z])[,:#/](?:-?[0-9]{1,9}|${UUID.source.slice(1, -1)})$`;
 const REFERENCE_LENGTH_MAX = 200;
@@ -43,7 +48,9 @@ export function selectsBehaviour(subject: Subject): boolean {
   const { column, words, values, role, vocabulary, isSeeded } = subject;
   if (!TEXT_TYPE.test(column.baseType) || values.length === 0 || isSeeded || isSensitiveName(subject)) return false;
   if (kindOfValues(values) !== undefined) return false;
-  if (isSelectorName(OWN_NAME.test(words) ? role.words : words)) return true;
+  if (isSelectorName(OWN_NAME.test(words) ? role.words : words) || cronPatternOf(subject) !== undefined) return true;
+  if (shareOf(values, (value) => SELECTOR_VALUE.test(value) || isRecurrence(value) || isTimeZone(value)) >= 0.5)
+    return true;
   const isEntered = [names.ACTOR, names.FREE_TEXT].some((pattern) => pattern.test(words));
   if (isEntered || PERSONAL_KINDS.test(names.kindOfName(role.words, words) ?? '')) return false;
   const isCode = (value: string): boolean => /^[A-Za-z][\w.:/\\-]*$/.test(value) && vocabulary.knowsAll(value);
@@ -77,7 +84,7 @@ export function isLookedUp(subject: Subject): boolean {
 
 /** Returns true for the name of a column or key such as `provider`, `handler_class` or `gateway_code`. */
 export function isSelectorName(words: string): boolean {
-  const stem = words.replace(/_(name|code|key|slug|identifier)$/, '');
+  const stem = words.replace(/_(name|code|key|slug|identifier|expr|expression|pattern|spec)$/, '');
   return [names.CODE, names.CLASS, PROGRAM_PARTS].some((pattern) => pattern.test(stem));
 }
 

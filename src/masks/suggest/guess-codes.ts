@@ -9,6 +9,7 @@ import { UUID as WHOLE_UUID } from '../values/scalar-mask.ts';
 import { isSecretUuid, isUuidKey } from './guess-keys.ts';
 import { defaultOf, isConstrained, mostCommon } from './replacements.ts';
 import { shareOf } from './sampled-values.ts';
+import { cronPatternOf, isTimeZone, TIME_ZONE } from './schedules.ts';
 import { codesInSchema, isOneOf, isQuotable, keepingSeen, listsOnly } from './seen-codes.ts';
 import { constant, type Guess, HASH, KEEP, SCRAMBLE, seedRisk, type Subject } from './subject.ts';
 import { stemOf } from './vocabulary.ts';
@@ -41,11 +42,7 @@ const STANDARDS: readonly (readonly [string, RegExp, string])[] = [
     names.having('mime mimetype type'),
     '^(application|audio|font|image|message|multipart|text|video)/[a-z0-9.+-]+$',
   ],
-  [
-    'time zones',
-    names.having('time_?zone tz'),
-    '^(UTC|GMT|(Africa|America|Asia|Atlantic|Australia|Etc|Europe|Indian|Pacific|US)/[A-Za-z0-9_/+-]+)$',
-  ],
+  ['time zones', names.having('time_?zone tz'), TIME_ZONE],
   ['colours', names.having('colou?r'), '^#?([0-9A-Fa-f]{3}){1,2}$'],
   ['version numbers', names.ending('version'), '^v?[0-9]{1,4}([.][0-9]{1,4}){0,2}$'],
   [
@@ -72,7 +69,15 @@ export function guessStandard(subject: Subject): Guess | undefined {
     const isLikely = values.length === 0 ? what !== 'media types' || /mime|content/.test(name) : fits(pattern, 0.5);
     if (named.test(name) && isLikely) return { rules: keeping(subject, pattern), ...reasonFor(subject, pattern, what) };
   }
-  if (/time_?zone/.test(words)) return { rules: [{ kind: 'constant', value: 'UTC' }], reason: 'time zones' };
+  if (/time_?zone/.test(words)) {
+    const reason = 'time zones of an unknown form, so all rows get UTC; keep those that the application needs';
+    return { rules: [constant('UTC')], reason, risk: seedRisk(subject) };
+  }
+  if (values.length > 0 && values.every(isTimeZone) && !role.isSensitive)
+    return { rules: keeping(subject, TIME_ZONE), ...reasonFor(subject, TIME_ZONE, 'time zones') };
+  // The schedule of a medication or a treatment describes a person.
+  const cron = role.isSensitive ? undefined : cronPatternOf(subject);
+  if (cron !== undefined) return { rules: keeping(subject, cron), ...reasonFor(subject, cron, 'schedules') };
   const stem = /^(.*)_(id|pk)$/.exec(words)?.[1];
   const hasType = role.columnWords.some((each) => each === `${stem}_type` || /content_type(_id)?$/.test(each));
   const key = `^([0-9]{1,9}|${UUID})$`;

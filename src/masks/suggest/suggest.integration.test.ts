@@ -399,6 +399,36 @@ test('a text that selects behaviour is kept or marked for review', async () => {
   ]);
 });
 
+test('the draft keeps schedules and time zones, and marks routing keys, but keeps no look-alike', async () => {
+  const { copy, fill, unchanged, decisions } = await drafted(`${USERS};
+    CREATE TABLE beat_crontabschedule (id int PRIMARY KEY, minute varchar(240) NOT NULL, hour varchar(96) NOT NULL,
+      day_of_week varchar(64), day_of_month varchar(124), month_of_year varchar(64), timezone varchar(63) NOT NULL);
+    INSERT INTO beat_crontabschedule VALUES (1, '0', '4', '*', '*', '*', 'UTC'),
+      (2, '30', '9-17', 'mon-fri', '1,15', '*/3', 'Europe/Berlin'), (3, '15', '22', 'sunday', '28', '12', 'CET');
+    CREATE TABLE plaene (id int, user_id int REFERENCES users, takt text, gebiet text, routing_key text, exchange text,
+      muster text, regel text, pause text, sprache text, time_zone text, draht text, monat text, herkunft text);
+    INSERT INTO plaene SELECT n, n, (ARRAY['*/5 * * * *', '0 30 9 ? * MON#2', '@daily'])[n],
+      (ARRAY['Asia/Tokyo', 'America/Argentina/Salta', 'Etc/GMT+3'])[n], 'zqxj.werk' || n, 'zqxj' || n,
+      'zqxj' || n || '.#', 'FREQ=YEARLY;BYMONTH=' || n, 'PT' || n || 'M', (ARRAY['pt-BR', 'en_US', 'de-AT'])[n],
+      'Zqxj Time ' || n, '06 12 34 56 1' || n, '1' || n, 'Europe/Zqxj' || n FROM generate_series(1, 3) AS n;
+    CREATE TABLE prescriptions (id int, takt text); INSERT INTO prescriptions VALUES (1, '0 8,20 * * *')`);
+  await fill();
+  const fields = 'id minute hour day_of_week day_of_month month_of_year timezone';
+  assert.deepEqual(await unchanged('beat_crontabschedule'), fields.split(' '));
+  assert.deepEqual(await unchanged('plaene'), ['id', 'user_id', 'takt', 'gebiet']);
+  assert.deepEqual(await unchanged('prescriptions'), ['id']);
+  const marked = `plaene.exchange plaene.muster plaene.pause plaene.regel plaene.routing_key plaene.sprache
+    plaene.time_zone prescriptions.takt`;
+  assert.deepEqual(
+    decisions.toSorted(),
+    marked.split(/\s+/).map((name) => `${name} application`),
+  );
+  await copy.inSource(`INSERT INTO plaene (id, takt) VALUES (4, '06 12 34 56 14'), (5, 'ask ann * or bob');
+    UPDATE beat_crontabschedule SET minute = '7391552846' WHERE id = 1`);
+  await copy.refresh();
+  assert.doesNotMatch((await servers.target.dump(copy.database)).join('\n'), /06 12 34|ask ann|7391552846/);
+});
+
 test('the draft marks the names by which an application finds rows, but no copy of a personal value', async () => {
   const { fill, unchanged, decisions } = await drafted(`
     CREATE TABLE users (id int PRIMARY KEY, login text UNIQUE, name text);
