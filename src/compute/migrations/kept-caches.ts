@@ -2,6 +2,8 @@
  * Removes the kept caches of releases up to 0.19.0, whose marks have no version. Those releases stored no unlogged
  * relations, so such a cache has their only copy, which is held for the next primary (wal/held-unlogged.ts). They never
  * flushed a cache either, so one from before a reboot is not trusted.
+ *
+ * The mark is removed only once the relations are held. Each earlier step can be repeated after a crash.
  */
 import { existsSync, readFileSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
@@ -46,11 +48,14 @@ export async function migrateKeptCaches(host: Host): Promise<void> {
       const mark = existsSync(markFile) ? (JSON.parse(readFileSync(markFile, 'utf8')) as EarlierMark) : undefined;
       if (mark === undefined || mark.version !== undefined) continue;
       const instanceDir = join(host.computesDir, endpointId, mark.instance);
-      rmSync(markFile);
-      if (!existsSync(instanceDir)) continue;
-      if (mark.bootId === bootId() && (await new LocalRelations(instanceDir).hasUnlogged()))
-        await holdUnlogged(host, { timelineId: mark.timelineId, endpointId, instanceDir }, mark);
-      discardInstance(instanceDir);
+      const exists = existsSync(instanceDir);
+      try {
+        if (exists && mark.bootId === bootId() && (await new LocalRelations(instanceDir).hasUnlogged()))
+          await holdUnlogged(host, { timelineId: mark.timelineId, endpointId, instanceDir }, mark);
+      } finally {
+        rmSync(markFile);
+      }
+      if (exists) discardInstance(instanceDir);
     } catch (error) {
       host.log.warn({ endpoint: endpointId, err: error }, 'could not read the compute cache of an earlier release');
     }
@@ -80,5 +85,5 @@ async function holdUnlogged({ held, user }: Host, compute: StoppedCompute, mark:
     for (const file of unstored.files)
       await writeChecksums(pageMap, file, join(instanceDir, 'data', relationSegmentPath(file, pgVersion)), user);
   }
-  await held.hold(compute, { ...unstored, pgVersion, term: 0, sentLsn: endLsn, endLsn });
+  await held.hold(compute, { ...unstored, pgVersion, term: 0, sentLsn: endLsn, endLsn }, true);
 }

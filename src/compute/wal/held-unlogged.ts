@@ -14,7 +14,7 @@
  * therefore follows the rules of a mark in consensus/own-copy.ts.
  */
 import { existsSync, mkdirSync, readFileSync, renameSync, statSync } from 'node:fs';
-import { lchown, link, rename, rm } from 'node:fs/promises';
+import { copyFile, lchown, link, rename, rm } from 'node:fs/promises';
 import { dirname, join } from 'node:path';
 import { crc32 } from 'node:zlib';
 import { replaceFile, syncDirectory } from '../../base/disk/durable-file.ts';
@@ -88,8 +88,12 @@ export class HeldUnlogged {
       .map(([timelineId, endpointId]) => ({ timelineId, endpointId })));
   }
 
-  /** Moves the files out of the compute's directory, which cannot be reused afterwards. */
-  async hold({ timelineId, endpointId, instanceDir }: StoppedCompute, held: WalEnd & UnstoredFiles): Promise<void> {
+  /**
+   * Moves the files out of the compute's directory, which cannot be reused afterwards. With `isRepeatable`, that
+   * directory keeps links to them, so the call can be repeated after a crash.
+   */
+  async hold(compute: StoppedCompute, held: WalEnd & UnstoredFiles, isRepeatable = false): Promise<void> {
+    const { timelineId, endpointId, instanceDir } = compute;
     await this.discard(timelineId);
     const directory = join(this.#directory, `${timelineId}.${endpointId}`);
     mkdirSync(directory, { recursive: true, mode: 0o700 });
@@ -97,7 +101,9 @@ export class HeldUnlogged {
     const flushed = new Set([directory, this.#directory, dirname(this.#directory)]);
     for (const path of paths.filter((each) => existsSync(join(instanceDir, each)))) {
       mkdirSync(dirname(join(directory, path)), { recursive: true, mode: 0o700 });
-      await rename(join(instanceDir, path), join(directory, path));
+      const [from, to] = [join(instanceDir, path), join(directory, path)];
+      // Some file systems do not support hard links.
+      await (isRepeatable ? link(from, to).catch(() => copyFile(from, to)) : rename(from, to));
       for (let part = path; part !== '.'; part = dirname(part)) flushed.add(join(directory, part));
     }
     for (const path of flushed) await syncDirectory(path);

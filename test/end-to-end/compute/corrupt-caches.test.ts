@@ -4,13 +4,16 @@
  */
 import assert from 'node:assert/strict';
 import { appendFileSync, closeSync, globSync, openSync, readFileSync, rmSync, statSync, truncateSync } from 'node:fs';
-import { renameSync, writeFileSync, writeSync } from 'node:fs';
+import { existsSync, renameSync, writeFileSync, writeSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { after, before, suite, test } from 'node:test';
+import { createLog } from '../../../src/base/log.ts';
+import { migrateKeptCaches } from '../../../src/compute/migrations/kept-caches.ts';
 import { CACHE_FILE, readCacheMark } from '../../../src/compute/pgdata/cache.ts';
 import { controlFileOf } from '../../../src/compute/pgdata/data-directory.ts';
 import { readPageMap } from '../../../src/compute/pgdata/page-map.ts';
 import { SIZES_FILE, UncheckedFiles } from '../../../src/compute/pgdata/relation-sizes.ts';
+import { HeldUnlogged } from '../../../src/compute/wal/held-unlogged.ts';
 import { decodeControlFile } from '../../../src/postgres/control-file.ts';
 import { BLOCK_SIZE } from '../../../src/postgres/page-size.ts';
 import { parseRelationPath } from '../../../src/postgres/relation.ts';
@@ -270,8 +273,9 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
         renameSync(controlFileOf(instance), join(instance, 'data/global/pg_control'));
       }
       change(join(instance, table), (bytes) => bytes.fill(0));
+      await interruptCarryOver(dirname(cacheDir));
       await platform.start();
-      assert.equal(readCacheMark(cacheDir), undefined);
+      assert.equal(existsSync(join(cacheDir, CACHE_FILE)), false);
       assert.equal(globSync(join(cacheDir, '../unlogged/*/record')).length, 1);
       assert.equal(await platform.psql(NOTES), notes);
       await platform.psql('INSERT INTO scratch SELECT n, point(n, n) FROM generate_series(2001, 3000) AS n');
@@ -287,6 +291,24 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
     assert.notEqual(runningInstance(), instance);
   });
 });
+
+/** Leaves the files as a crash does just before the carry-over writes its record. */
+function interruptCarryOver(computesDir: string): Promise<void> {
+  const log = createLog({ name: 'test', level: 'silent' });
+  const held = new HeldUnlogged(computesDir, log);
+  const hold = held.hold.bind(held);
+  return new Promise((crashed, reject) => {
+    held.hold = async (...args) => {
+      await hold(...args);
+      rmSync(globSync(join(computesDir, 'unlogged/*/record'))[0]!);
+      await new Promise(() => crashed());
+    };
+    migrateKeptCaches({ computesDir, held, user: undefined, log }).then(
+      () => reject(new Error('held nothing')),
+      reject,
+    );
+  });
+}
 
 /** Corrupts the cache file in place, because running computes have it open. */
 function change(path: string, corrupt: (bytes: Buffer) => void): void {
