@@ -66,6 +66,9 @@ export interface ComputeDirectories {
   readonly logsDir: string;
 }
 
+/** In a cluster, the control plane adds the route to the timeline's storage, and the tokens. */
+export type StoredTimeline = Pick<ComputeSpec, 'timelineId' | 'route' | 'tokens'>;
+
 export interface ComputeStorage extends Pick<ComputeEnvironment, 'safekeepers'> {
   release(): void;
 }
@@ -97,7 +100,7 @@ export interface LocalComputesOptions {
    * control plane decides when to append them, not this agent. Other agents might be running computes of the same
    * timeline.
    */
-  readonly clusterStorage?: { open(spec: ComputeSpec): Promise<ComputeStorage> };
+  readonly clusterStorage?: { open(timeline: StoredTimeline): Promise<ComputeStorage> };
   readonly log: Logger;
   /** Receives progress messages about slow operations. */
   readonly progress?: (text: string) => void;
@@ -156,16 +159,10 @@ export class LocalComputes implements ComputeLifecycle {
 
   constructor(options: LocalComputesOptions) {
     this.#options = options;
-    const { environment, ownWal, held, log } = options;
-    const { pageserver, safekeepers, tokens, user } = environment;
+    const { environment, log } = options;
+    const { pageserver, tokens, user } = environment;
     this.bases = new Bases({ directory: join(options.directory.computesDir, 'bases'), user, log });
-    const seal = async (timelineId: string, signal: AbortSignal): Promise<void> => {
-      await ownWal.flushFinalWal(timelineId);
-      await tokens.during(timelineId, ({ write: token }) =>
-        sealWal({ pageserver: pageserver.withToken(token), safekeepers, token, held, log }, timelineId, signal),
-      );
-    };
-    this.#sealer = new WalSealer(seal, this.#closing.signal, log);
+    this.#sealer = new WalSealer((timelineId, signal) => this.seal({ timelineId }, signal), this.#closing.signal, log);
     const endsAt = (timelineId: string, lsn: Lsn): Promise<boolean> =>
       tokens.during(timelineId, async ({ read }) => {
         await pageserver.withToken(read).waitLsn(timelineId, lsn, INGEST_STALL_MS);
@@ -377,6 +374,24 @@ export class LocalComputes implements ComputeLifecycle {
     if (start === undefined || start.newestLsn - start.redoLsn > REPLAY_BYTES) {
       await writer.checkpoint();
       await ingested();
+    }
+  }
+
+  /** Seals the timeline's WAL (compute/wal/seal.ts), after sending the WAL that only this host has. */
+  async seal(timeline: StoredTimeline, signal: AbortSignal): Promise<void> {
+    const { environment, clusterStorage, ownWal, held, log } = this.#options;
+    const { timelineId } = timeline;
+    await ownWal.flushFinalWal(timelineId);
+    const access = await environment.tokens.hold(timelineId, timeline.tokens);
+    let storage: ComputeStorage | undefined;
+    try {
+      storage = await clusterStorage?.open(timeline);
+      const [token, { safekeepers }] = [access.write, storage ?? environment];
+      const pageserver = environment.pageserver.withToken(token);
+      await sealWal({ pageserver, safekeepers, token, held, log }, timelineId, signal);
+    } finally {
+      storage?.release();
+      access.release();
     }
   }
 

@@ -3,11 +3,13 @@ import { Command } from 'commander';
 import type { ClusterNodeStatus, NodeList } from '../../api/v2/nodes.ts';
 import { CliError } from '../../base/cli-error.ts';
 import { formatBytes, formatTable } from '../../base/format.ts';
+import { acceptanceOf, askConsent, riskOption } from '../client/consent.ts';
 import { type CliContext, type CommonOptions, outputOption, show } from '../client/context.ts';
 import { helpText } from '../client/help.ts';
 import { notEmpty } from '../client/numbers.ts';
 import { apiByUrl } from '../client/platform.ts';
 import { serverCommand } from '../client/server-command.ts';
+import { terminalAsk } from '../client/ask.ts';
 
 const UNFINALIZED = 'an upgrade is in progress: when all roles have the new release, run "strata cluster finalize"';
 
@@ -68,10 +70,14 @@ function removeCommand(context: CliContext): Command {
   return new Command('remove')
     .description('remove a pageserver, agent or proxy that is down from the cluster at STRATA_API_URL')
     .argument('<node>', 'name of the node', notEmpty)
+    .addOption(riskOption('accept_loss'))
     .addOption(outputOption())
     .addHelpText('after', helpText('cluster remove agent-2'))
     .action(async (name: string, options: CommonOptions) => {
-      const left = await clusterApi(context).request('DELETE /nodes/:node', { node: name });
+      const api = clusterApi(context);
+      api.acceptance = acceptanceOf(options);
+      api.onRisks = (risks) => askConsent(risks, terminalAsk());
+      const left = await api.request('DELETE /nodes/:node', { node: name });
       show(context, options, left, () => `removed ${name}`);
     });
 }

@@ -3,9 +3,8 @@
  * storage nodes that serve each project.
  */
 import { once } from 'node:events';
-import type { ComputeStorage } from '../../agent/computes.ts';
+import type { ComputeStorage, StoredTimeline } from '../../agent/computes.ts';
 import type { StorageRoute } from '../../api/cluster/attachments.ts';
-import type { ComputeSpec } from '../../api/control.ts';
 import { PageserverClient } from '../../api/pageserver.ts';
 import { addressesOf } from '../../api/safekeeper-set.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -53,9 +52,10 @@ export class AgentStorage {
     );
   }
 
-  async open({ tenantId, timelineId, route }: ComputeSpec): Promise<ComputeStorage> {
+  async open({ timelineId, route }: StoredTimeline): Promise<ComputeStorage> {
     if (route === undefined)
       throw new StrataError('unavailable', `control has sent no route for timeline ${timelineId}`);
+    const { tenantId } = route;
     const { safekeeperGroups } = this.#link;
     while (safekeeperGroups.length < route.safekeeperGroup) {
       // This agent does not know the project's safekeeper group yet. Send a heartbeat now, because the reply lists all

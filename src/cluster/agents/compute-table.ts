@@ -240,11 +240,13 @@ export class ComputeTable {
     return this.#locks.run(spec.endpointId, async () => {
       const known = this.running(spec.endpointId);
       if (known !== undefined) return known;
+      // A replica needs that agent too, because it seals the WAL.
+      const holder = spec.isPointInTime ? undefined : await this.holders.requiredAgentOf(spec.timelineId);
       await this.#enterSealer(spec);
       try {
         if (spec.readOnly && !spec.isPointInTime) await this.#prepareForReplica(spec.timelineId);
         const launch = (node: ClusterNode) => this.#launch(spec, node);
-        const chosen = on ?? (spec.readOnly ? undefined : await this.holders.requiredAgentOf(spec.timelineId));
+        const chosen = on ?? (spec.readOnly ? undefined : holder);
         if (chosen !== undefined || this.pool === undefined)
           return await launch(chosen ?? this.#place(spec, await this.#agentsFor(spec)));
         return await this.pool.place(spec, spec.readOnly && this.#primaryOf(spec.timelineId)?.node, launch);

@@ -1,6 +1,6 @@
 /**
  * Knows which agent has a timeline's unlogged rows while storage lacks them. A primary on any other agent would start
- * with empty tables, and a seal would outdate the rows (compute/wal/held-unlogged.ts). Heartbeats name two cases:
+ * with empty tables, and a seal there would outdate the rows (compute/wal/held-unlogged.ts). Heartbeats name two cases:
  *
  * - The agent *holds* the rows of a clean shutdown. That is stored in `unlogged_holders`, so it outlasts the agent and
  *   this control plane. Only a later heartbeat, or the agent's removal, ends it.
@@ -51,8 +51,8 @@ export class UnloggedHolders {
   }
 
   /**
-   * Returns the agent on which the timeline's primary must start, or undefined if any agent will do. Rejects if that
-   * agent cannot start it.
+   * Returns the agent that must start the timeline's primary or seal its WAL, or undefined if any will do. Rejects if
+   * that agent is unavailable.
    */
   async requiredAgentOf(timelineId: string): Promise<ClusterNode | undefined> {
     const isSettled = (): boolean => ['up', 'down', undefined].includes(this.agentOf(timelineId)?.state);

@@ -23,7 +23,7 @@ import type { Metadata } from '../../control/metadata/metadata.ts';
 import { WalRepairer } from '../../orchestration/quorum/wal-repairer.ts';
 import { StorageAdmin } from '../../orchestration/storage/storage.ts';
 import type { AgentStorage } from '../agents/agent-storage.ts';
-import { ComputeTable, reportOf } from '../agents/compute-table.ts';
+import { computesOf, ComputeTable, reportOf } from '../agents/compute-table.ts';
 import { serveBackups } from '../backups/backup-service.ts';
 import { beginLoadedWal, rebuiltLogsOf } from '../backups/loaded-wal.ts';
 import { clusterUploader } from '../backups/metadata-upload.ts';
@@ -170,14 +170,13 @@ function connectAgents(
   const closing = new AbortController();
   cleanup.add(() => closing.abort());
   const seal = async (timelineId: string, signal: AbortSignal): Promise<void> => {
-    const holder = table.holders.agentOf(timelineId);
-    if (holder !== undefined)
-      throw new StrataError('conflict', `the last WAL of the branch is still on ${holder.name}`);
-    await sealWal(
-      { pageserver: pageservers.client, safekeepers: groups.of(timelineId), token, log },
-      timelineId,
-      signal,
-    );
+    const agent = await table.holders.requiredAgentOf(timelineId);
+    const storage = { pageserver: pageservers.client, safekeepers: groups.of(timelineId), token, log };
+    if (agent === undefined) return sealWal(storage, timelineId, signal);
+    // That agent has the last WAL of the held unlogged rows, which must precede the seal.
+    const tokens = await issuer.timelineTokens(timelineId, agent.holder);
+    const route = await pageservers.routeOf(parts.attachments.tenantOf(timelineId));
+    await computesOf(agent).seal({ timelineId, tokens, route }, signal);
   };
   const table: ComputeTable = new ComputeTable({
     ...{ link, metadata, log },

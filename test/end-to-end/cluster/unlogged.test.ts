@@ -56,14 +56,15 @@ test('without a quorum, a suspend is rejected, and a stopping agent keeps the ro
 
   await cluster.stop(agent);
   await cluster.kill('control');
-  await Promise.all([...safekeepers, 'control'].map((name) => cluster.start(name)));
+  await Promise.all(safekeepers.map((name) => cluster.start(name)));
+  await cluster.start('control', { STRATA_TEST_MISSED_HEARTBEATS: '12' });
   const wayOut = new RegExp(`only ${agent} on .* is down: start that agent, or .*strata cluster remove ${agent}`);
   await assert.rejects(cluster.sql(uri, 'TABLE carts'), wayOut);
   await assert.rejects(cluster.cli(['cluster', 'remove', agent]), /its removal empties them[^]*--accept-loss/);
-  // A replica must not seal the WAL, which would outdate the rows.
+  await cluster.start(agent);
+  // The start of a replica seals the WAL, which must not outdate the rows.
   const created = await cluster.cli(['endpoints', 'create', 'main', '--read-only', '--output', 'json']);
   await cluster.sql(await cluster.connectionString((JSON.parse(created.stdout) as { id: string }).id), 'SELECT 1');
-  await cluster.start(agent);
   assert.equal(await cluster.sql(uri, 'TABLE carts'), '7');
 
   await cluster.kill(agent);
