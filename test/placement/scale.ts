@@ -63,13 +63,14 @@ function runningComputes(projectCount: number) {
       const id = index * AGENTS + at;
       return { running: { endpointId: String(id) }, tenantId: `tenant-${id % projectCount}`, isPointInTime: true };
     });
-    const session = { heartbeat: { report: { sequence: 1, computes } } };
-    return { row: { role: 'agent' }, state: 'up', session } as unknown as ClusterNode;
+    const session = { heartbeat: { report: { sequence: 1, computes, usedExtensions: [] } } };
+    return { row: { role: 'agent' }, state: 'up', health: {}, session } as unknown as ClusterNode;
   });
   const link = Object.assign(new EventEmitter(), { nodes: () => agents });
   const metadata = { all: () => [] };
   const computes = new ComputeTable({ link, metadata, log: { info: () => {} } } as unknown as ComputeTableOptions);
   computes.lastAgentOf = (endpointId) => agents[Number(endpointId) % AGENTS];
+  computes.sendAllowedExtensions = async () => {};
   computes.follow(() => true);
   return { computes, agents, link };
 }
