@@ -4,8 +4,9 @@ import type { KeyedTable, RowLookup, RowResult, StoredRow } from '../../api/hist
 import { SHOWN_LENGTH_MAX } from '../../api/merge/long-values.ts';
 import { StrataError } from '../../base/errors.ts';
 import { ADMIN_DATABASE, type AdminAddress } from '../../compute/admin/admin.ts';
-import { bareTypeOf, IS_USERS, readCells, readNamed, type Table } from '../../merge/core/tables.ts';
+import { IS_USERS, readCells, readNamed, type Table } from '../../merge/core/tables.ts';
 import { boundedText } from '../../merge/core/wide-rows.ts';
+import { bareTypeOf } from '../../postgres/catalog/relations.ts';
 import { ownRows, quoteName, unquoted } from '../../postgres/sql-text.ts';
 import { type KeyColumn, keyedFiles } from './keyed-files.ts';
 import { rejectionOf, withPastSession } from './past-session.ts';

@@ -4,7 +4,8 @@
  */
 import type { Client } from 'pg';
 import type { KeyedFile, ValuePattern } from '../../api/history/commits.ts';
-import { bareTypeOf, type Column, readCells, type Table } from '../../merge/core/tables.ts';
+import { type Column, readCells, type Table } from '../../merge/core/tables.ts';
+import { bareTypeOf } from '../../postgres/catalog/relations.ts';
 
 export type KeyColumn = Pick<Column, 'name' | 'number' | 'bareType'>;
 

@@ -1,4 +1,6 @@
 /** Client for the public SQL-over-HTTP endpoint, `POST /sql`. */
+import type { Query } from '../../postgres/catalog/query.ts';
+
 export interface SqlResult {
   readonly columns: readonly { readonly name: string; readonly dataTypeID: number }[];
   /** Result rows, with values in Postgres' text format. */
@@ -69,6 +71,17 @@ export async function runSql(
     command,
     rowCount,
   }));
+}
+
+/** Runs a query of the catalog. */
+export async function readCatalog<Row>(
+  connectionString: string,
+  query: Query<Row>,
+  signal: AbortSignal,
+  params: readonly unknown[] = [],
+): Promise<Row[]> {
+  const [result] = await runSql(connectionString, [{ query: query.json, params }], { signal, isReadOnly: true });
+  return result!.rows.map(([json]) => JSON.parse(json!) as Row);
 }
 
 export function quoteIdentifier(name: string): string {

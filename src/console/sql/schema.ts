@@ -1,18 +1,18 @@
 /** Reads a database's tables and columns, for SQL autocompletion. */
 import type { SQLNamespace } from '@codemirror/lang-sql';
-import { runSql } from './run-sql.ts';
+import { pick } from '../../postgres/catalog/query.ts';
+import { COLUMN, columns, RELATION, relations } from '../../postgres/catalog/relations.ts';
+import { readCatalog } from './run-sql.ts';
 
-const COLUMNS = `
-  SELECT nspname, relname, array_to_json(array_agg(attname ORDER BY attnum))
-    FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace JOIN pg_attribute ON attrelid = pg_class.oid
-    WHERE relkind IN ('r', 'v', 'm', 'f', 'p') AND attnum > 0 AND NOT attisdropped AND nspname !~ '^pg_toast|^pg_temp'
-    GROUP BY 1, 2 LIMIT 5000`;
+const RELATIONS = relations(
+  { ...pick(RELATION, 'schema', 'name'), names: columns(COLUMN.name).all },
+  { where: `c.relkind IN ('r', 'v', 'm', 'f', 'p') AND n.nspname !~ '^pg_toast|^pg_temp'`, limit: 5000 },
+);
 
 export async function readSchema(connectionString: string, signal: AbortSignal): Promise<SQLNamespace> {
-  const [result] = await runSql(connectionString, [{ query: COLUMNS }], { signal, isReadOnly: true });
   const schemas: Record<string, Record<string, string[]>> = {};
-  for (const [schema, table, columns] of result!.rows) {
-    (schemas[schema!] ??= {})[table!] = JSON.parse(columns!) as string[];
+  for (const { schema, name, names } of await readCatalog(connectionString, RELATIONS, signal)) {
+    if (names.length > 0) (schemas[schema] ??= {})[name] = names;
   }
   return schemas;
 }

@@ -1,5 +1,7 @@
 /** Reads table metadata from the system catalogs. */
-import { runSql } from '../sql/run-sql.ts';
+import { not, pick, sql } from '../../postgres/catalog/query.ts';
+import { COLUMN, columns, INDEX, indexes, related, RELATION, relations } from '../../postgres/catalog/relations.ts';
+import { readCatalog } from '../sql/run-sql.ts';
 import { qualified, type TableName } from './rows-query.ts';
 
 export interface TableSummary extends TableName {
@@ -27,26 +29,35 @@ export interface TableDetails {
   readonly children: readonly string[];
 }
 
-const TABLES = `
-  SELECT nspname, relname, relkind, nullif(reltuples, -1)::bigint, pg_total_relation_size(pg_class.oid)
-    FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
-    WHERE relkind IN ('r', 'p', 'v', 'm', 'f') AND nspname !~ '^pg_|^(information_schema|neon_local_pg|strata_shards)$'
-    ORDER BY nspname = 'public' DESC, 1, 2 LIMIT 5000`;
-const COLUMNS = `
-  SELECT attname, format_type(atttypid, atttypmod), attnotnull, pg_get_expr(adbin, adrelid),
-      atthasdef OR attidentity <> '' OR typdefault IS NOT NULL, attgenerated <> '' OR attidentity = 'a'
-    FROM pg_attribute JOIN pg_type ON pg_type.oid = atttypid
-      LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
-    WHERE attrelid = $1::regclass AND attnum > 0 AND NOT attisdropped ORDER BY attnum`;
-const INDEXES =
-  'SELECT pg_get_indexdef(indexrelid) FROM pg_index WHERE indrelid = $1::regclass ORDER BY indisprimary DESC, 1';
-const KEY = `
-  SELECT attname FROM pg_index CROSS JOIN unnest(indkey) WITH ORDINALITY AS part (number, place)
-    JOIN pg_attribute ON attrelid = indrelid AND attnum = part.number
-    WHERE indrelid = $1::regclass AND indisprimary AND place <= indnkeyatts ORDER BY place`;
-const CHILDREN = `
-  SELECT relname FROM pg_inherits JOIN pg_class ON pg_class.oid = inhrelid
-    WHERE inhparent = $1::regclass AND NOT relispartition ORDER BY 1`;
+const TABLES = relations(
+  {
+    ...pick(RELATION, 'schema', 'name', 'kind'),
+    estimatedRows: sql<number | null>('nullif(c.reltuples, -1)::bigint'),
+    sizeBytes: sql<number>('coalesce(pg_total_relation_size(c.oid), 0)'),
+  },
+  {
+    where: `c.relkind IN ('r', 'p', 'v', 'm', 'f')
+      AND n.nspname !~ '^pg_|^(information_schema|neon_local_pg|strata_shards)$'`,
+    orderBy: `n.nspname = 'public' DESC, n.nspname, c.relname`,
+    limit: 5000,
+  },
+);
+const DETAILS = relations(
+  {
+    columns: columns({
+      ...pick(COLUMN, 'name', 'type'),
+      isRequired: COLUMN.isNotNull,
+      default: COLUMN.expression,
+      hasDefault: sql<boolean>(`${COLUMN.hasExpression} OR ${COLUMN.isIdentity} OR ${COLUMN.typeDefault} IS NOT NULL`),
+      isGenerated: sql<boolean>(`${COLUMN.isGenerated} OR ${COLUMN.isAlwaysIdentity}`),
+    }).all,
+    indexes: indexes(INDEX.definition, { orderBy: `${INDEX.isPrimary} DESC, ${INDEX.definition}` }).all,
+    key: RELATION.primaryKey,
+    children: related(RELATION.children, RELATION.name, { where: not(RELATION.isPartition), orderBy: RELATION.name })
+      .all,
+  },
+  { where: 'c.oid = $1::regclass' },
+);
 const KINDS: Readonly<Record<string, string>> = {
   r: 'table',
   p: 'partitioned table',
@@ -56,13 +67,10 @@ const KINDS: Readonly<Record<string, string>> = {
 };
 
 export async function readTables(connectionString: string, signal: AbortSignal): Promise<TableSummary[]> {
-  const [result] = await runSql(connectionString, [{ query: TABLES }], { signal, isReadOnly: true });
-  return result!.rows.map(([schema, name, kind, rows, size]) => ({
-    schema: schema!,
-    name: name!,
-    kind: KINDS[kind!]!,
-    estimatedRows: rows === null ? undefined : Number(rows),
-    sizeBytes: Number(size),
+  return (await readCatalog(connectionString, TABLES, signal)).map((table) => ({
+    ...table,
+    kind: KINDS[table.kind]!,
+    estimatedRows: table.estimatedRows ?? undefined,
   }));
 }
 
@@ -71,19 +79,5 @@ export async function readDetails(
   table: TableName,
   signal: AbortSignal,
 ): Promise<TableDetails> {
-  const queries = [COLUMNS, INDEXES, KEY, CHILDREN].map((query) => ({ query, params: [qualified(table)] }));
-  const [columns, indexes, key, children] = await runSql(connectionString, queries, { signal, isReadOnly: true });
-  return {
-    columns: columns!.rows.map(([name, type, isRequired, otherwise, hasDefault, isGenerated]) => ({
-      name: name!,
-      type: type!,
-      isRequired: isRequired === 't',
-      default: otherwise!,
-      hasDefault: hasDefault === 't',
-      isGenerated: isGenerated === 't',
-    })),
-    indexes: indexes!.rows.map(([definition]) => definition!),
-    key: key!.rows.map(([name]) => name!),
-    children: children!.rows.map(([name]) => name!),
-  };
+  return (await readCatalog(connectionString, DETAILS, signal, [qualified(table)]))[0]!;
 }

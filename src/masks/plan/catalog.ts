@@ -1,7 +1,18 @@
 /** Reads what the rules need to know about the tables of a source database. */
 import type { Client } from 'pg';
 import type { AppliedFilter } from '../../api/masker/masker.ts';
-import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
+import { not, pick, read, type RowOf, sql } from '../../postgres/catalog/query.ts';
+import {
+  COLUMN,
+  columns,
+  CONSTRAINT,
+  foreignKeys,
+  INDEX,
+  indexes,
+  RELATION,
+  relations,
+  rootOf,
+} from '../../postgres/catalog/relations.ts';
 import type { ValueShape } from '../values/value-mask.ts';
 
 export interface Relation {
@@ -55,48 +66,53 @@ export interface Column extends ValueShape {
 }
 
 /** SQL for the condition that the relation `c` belongs to the user, and not to Postgres, a session or an extension. */
-export const IS_USERS = `c.oid >= ${FIRST_NORMAL_OID} AND c.relpersistence <> 't' AND NOT EXISTS (
-  SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')`;
+export const IS_USERS = `NOT ${RELATION.isBuiltIn} AND NOT ${RELATION.isTemporary} AND NOT ${RELATION.isOfExtension}`;
 
-const rootOf = (oid: string): string => `coalesce(pg_partition_root(${oid})::oid, ${oid})`;
+const ROOT = sql<number>(`${rootOf('c.oid')}::int8`);
 
-const RELATIONS = `SELECT c.oid, nspname AS schema, relname AS name, relkind = 'p' AS "isPartitioned",
-    relfilenode AS file, ${rootOf('c.oid')} AS root, partstrat IS NOT DISTINCT FROM 'h' AS "isHashed",
-    NOT (${IS_USERS}) AS "isOfExtension"
-  FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace LEFT JOIN pg_partitioned_table ON partrelid = c.oid
-  WHERE relkind IN ('r', 'p') AND (${IS_USERS} OR c.oid IN (SELECT unnest(extconfig) FROM pg_extension)
-    AND (nspname, relname) IN (SELECT * FROM unnest($1::name[], $2::name[])))
-  ORDER BY nspname, relname`;
+const COLUMNS = columns(
+  {
+    ...pick(COLUMN, 'name', 'quotedName', 'number', 'type', 'typeOid', 'modifier', 'isNotNull', 'isGenerated'),
+    isCaseInsensitive: not(COLUMN.isDeterministic),
+  },
+  { where: not(RELATION.isPartition) },
+);
 
-const COLUMNS = `SELECT attrelid AS "table", attname AS name, quote_ident(attname) AS "quotedName", attnum AS number,
-    format_type(atttypid, atttypmod) AS type, atttypid AS "typeOid", atttypmod AS modifier, attnotnull AS "isNotNull",
-    attgenerated <> '' AS "isGenerated", collisdeterministic IS FALSE AS "isCaseInsensitive"
-  FROM pg_attribute LEFT JOIN pg_collation AS l ON l.oid = attcollation
-  WHERE attrelid = ANY ($1) AND attnum > 0 AND NOT attisdropped ORDER BY attrelid, attnum`;
+const RELATIONS = relations(
+  {
+    ...pick(RELATION, 'oid', 'schema', 'name', 'isPartitioned', 'file'),
+    root: ROOT,
+    isHashed: RELATION.isHashed,
+    isOfExtension: sql<boolean>(`NOT (${IS_USERS})`),
+    columns: COLUMNS.all,
+  },
+  {
+    where: `${RELATION.isTable} AND (${IS_USERS} OR c.oid IN (SELECT unnest(extconfig) FROM pg_extension)
+      AND (n.nspname, c.relname) IN (SELECT * FROM unnest($1::name[], $2::name[])))`,
+  },
+);
+
+/** Selects what each table and partition says about the columns of its root. */
+const FACTS = relations(
+  {
+    root: ROOT,
+    partitionKey: RELATION.partitionKey,
+    unique: indexes({ names: INDEX.usedColumns }, { where: INDEX.isConstraining }).all,
+    references: foreignKeys(
+      {
+        table: sql<number>(`${rootOf('k.confrelid')}::int8`),
+        ...pick(CONSTRAINT, 'columns', 'targetColumns'),
+      },
+      { orderBy: 'k.oid' },
+    ).all,
+    expressions: columns(pick(COLUMN, 'name', 'expression', 'inputs'), { where: COLUMN.hasExpression }).all,
+  },
+  { where: `c.relkind IN ('r', 'p', 'f') AND NOT ${RELATION.isBuiltIn}`, orderBy: 'c.oid' },
+);
 
 const TYPES = `SELECT oid, typname AS name, typtype AS kind, typbasetype AS base, typtypmod AS modifier,
     typnotnull AS "isNotNull", CASE WHEN typlen = -1 THEN typelem ELSE 0 END AS element
   FROM pg_type WHERE typrelid = 0`;
-
-/** Selects the facts that attach to a column. An index uses the columns of its key, expressions and predicate. */
-const FACTS = `SELECT kind, ${rootOf('relation')} AS "table", attname AS column, ${rootOf('other')} AS other, detail
-  FROM (
-    SELECT 'unique', indrelid, unnest(indkey[:indnkeyatts - 1]), NULL::oid, NULL::text
-      FROM pg_index WHERE indisunique OR indisexclusion
-    UNION ALL SELECT 'unique', indrelid, refobjsubid, NULL, NULL
-      FROM pg_index JOIN pg_depend ON classid = 'pg_class'::regclass AND objid = indexrelid AND refobjid = indrelid
-      WHERE (indisunique OR indisexclusion) AND indexprs IS NOT NULL
-    UNION ALL SELECT 'partition', partrelid, objsubid, NULL, NULL
-      FROM pg_partitioned_table JOIN pg_depend ON classid = 'pg_class'::regclass AND objid = partrelid AND deptype = 'i'
-    UNION ALL SELECT 'reference', conrelid, own, confrelid, attname
-      FROM pg_constraint, unnest(conkey, confkey) AS pair (own, theirs), pg_attribute
-      WHERE contype = 'f' AND conparentid = 0 AND attrelid = confrelid AND attnum = theirs
-    UNION ALL SELECT 'input', adrelid, adnum, NULL, attname
-      FROM pg_attrdef AS d JOIN pg_depend ON classid = d.tableoid AND objid = d.oid AND refobjid = adrelid
-        JOIN pg_attribute ON attrelid = adrelid AND attnum = refobjsubid AND attnum <> adnum
-    UNION ALL SELECT 'default', adrelid, adnum, NULL, pg_get_expr(adbin, adrelid) FROM pg_attrdef
-  ) AS facts (kind, relation, number, other, detail) JOIN pg_attribute ON attrelid = relation AND attnum = number
-  WHERE relation >= ${FIRST_NORMAL_OID} ORDER BY detail COLLATE "C"`;
 
 interface TypeRow {
   readonly oid: number;
@@ -108,48 +124,58 @@ interface TypeRow {
   readonly element: number;
 }
 
-interface Fact {
-  readonly kind: 'unique' | 'partition' | 'reference' | 'input' | 'default';
-  readonly table: number;
-  readonly column: string;
-  readonly other: number;
-  readonly detail: string;
-}
-
-type ColumnRow = Pick<
-  Column,
-  'name' | 'quotedName' | 'number' | 'type' | 'isNotNull' | 'isGenerated' | 'isCaseInsensitive'
-> & { readonly table: number; readonly typeOid: number; readonly modifier: number };
-
 /** The type modifier of `varchar(n)` and `char(n)` is n plus this. */
 const LENGTH_HEADER = 4;
 const NAME_LENGTH_MAX = 63;
 
 /** The configuration of an extension can hold secrets, so such a table is included only if it is among `named`. */
 export async function readTables(client: Client, named: readonly Pick<Relation, 'schema' | 'name'>[] = []) {
-  const relations = await client.query<Part & { root: number; isHashed: boolean; isOfExtension: boolean }>(RELATIONS, [
-    named.map(({ schema }) => schema),
-    named.map(({ name }) => name),
-  ]);
-  const roots = relations.rows.filter(({ oid, root }) => oid === root);
+  const found = await read(client, RELATIONS, [named.map(({ schema }) => schema), named.map(({ name }) => name)]);
+  const roots = found.filter(({ oid, root }) => oid === root);
   if (roots.length === 0) return [];
-  const trees = Map.groupBy(relations.rows, ({ root }) => root);
-  const columnRows = await client.query<ColumnRow>(COLUMNS, [roots.map(({ oid }) => oid)]);
-  const columns = Map.groupBy(columnRows.rows, ({ table }) => table);
+  const trees = Map.groupBy(
+    found.map(({ columns: _columns, ...relation }) => relation),
+    ({ root }) => root,
+  );
   const types = new Map((await client.query<TypeRow>(TYPES)).rows.map((type) => [type.oid, type]));
-  const facts = Map.groupBy((await client.query<Fact>(FACTS)).rows, ({ table }) => table);
-  return roots.map(({ oid, schema, name, isPartitioned, isOfExtension }): Table => {
+  const facts = Map.groupBy(await read(client, FACTS), ({ root }) => root);
+  return roots.map(({ oid, schema, name, isPartitioned, isOfExtension, columns: rows }): Table => {
     const tree = trees.get(oid)!;
+    const own = joinFacts(facts.get(oid) ?? []);
     return {
       ...{ oid, schema, name, isPartitioned, tree, ...(isOfExtension && { isOfExtension }) },
-      columns: (columns.get(oid) ?? []).map((row) => columnOf(row, types, facts.get(oid) ?? [])),
+      columns: rows.map((row) => columnOf(row, types, own)),
       parts: tree.filter((each) => !each.isPartitioned),
       isHashed: tree.some(({ isHashed }) => isHashed),
     };
   });
 }
 
-function columnOf(row: ColumnRow, types: ReadonlyMap<number, TypeRow>, facts: readonly Fact[]): Column {
+function joinFacts(tree: readonly RowOf<typeof FACTS>[]) {
+  const expressions = tree.flatMap((each) => each.expressions);
+  const indexed = new Set(tree.flatMap((each) => each.unique).flatMap(({ names }) => names));
+  // If a generated column is unique, the columns from which it is computed count as unique too.
+  const inputs = expressions.flatMap((each) => (indexed.has(each.name) ? each.inputs : []));
+  const references = tree
+    .flatMap((each) => each.references)
+    .flatMap((key) => key.columns.map((name, at) => ({ name, table: key.table, column: key.targetColumns[at]! })));
+  return {
+    unique: new Set([...indexed, ...inputs]),
+    partitionKeys: new Set(tree.flatMap((each) => each.partitionKey)),
+    references: references.sort((a, b) => byBytes(a.column, b.column)),
+    expressions,
+  };
+}
+
+function byBytes(a: string, b: string): number {
+  return a === b ? 0 : Buffer.compare(Buffer.from(a), Buffer.from(b));
+}
+
+function columnOf(
+  row: RowOf<typeof COLUMNS>,
+  types: ReadonlyMap<number, TypeRow>,
+  facts: ReturnType<typeof joinFacts>,
+): Column {
   const { name, quotedName, number, type, isGenerated } = row;
   let { modifier, isNotNull } = row;
   let isArray = false;
@@ -162,20 +188,17 @@ function columnOf(row: ColumnRow, types: ReadonlyMap<number, TypeRow>, facts: re
   }
   const baseType = base?.name ?? 'record';
   const hasLength = (baseType === 'varchar' || baseType === 'bpchar') && modifier >= 0;
-  const own = (kind: Fact['kind']): Fact[] => facts.filter((fact) => fact.kind === kind && fact.column === name);
-  // Find the generated columns that are computed from this column. If one of them is unique, this column counts as
-  // unique too.
-  const users = facts.filter(({ kind, detail }) => kind === 'input' && detail === name).map(({ column }) => column);
+  const expressions = facts.expressions.filter((each) => each.name === name);
   return {
     ...{ name, quotedName, number, type, baseType, isArray, isNotNull, isGenerated },
     isEnum: base?.kind === 'e',
     lengthMax: hasLength ? modifier - LENGTH_HEADER : baseType === 'name' ? NAME_LENGTH_MAX : null,
-    isUnique: facts.some(({ kind, column }) => kind === 'unique' && (column === name || users.includes(column))),
+    isUnique: facts.unique.has(name),
     isCaseInsensitive: row.isCaseInsensitive || baseType === 'citext',
-    isPartitionKey: own('partition').length > 0,
-    inputs: own('input').map(({ detail }) => detail),
-    references: own('reference').map(({ other, detail }) => ({ table: other, column: detail })),
-    defaults: isGenerated ? [] : [...new Set(own('default').map(({ detail }) => detail))],
+    isPartitionKey: facts.partitionKeys.has(name),
+    inputs: expressions.flatMap(({ inputs }) => inputs).sort(byBytes),
+    references: facts.references.filter((each) => each.name === name).map(({ table, column }) => ({ table, column })),
+    defaults: isGenerated ? [] : [...new Set(expressions.map(({ expression }) => expression!))].sort(byBytes),
   };
 }
 

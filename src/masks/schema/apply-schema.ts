@@ -2,8 +2,9 @@
 import type { Client } from 'pg';
 import type { ChangedPages } from '../../api/row-comparison.ts';
 import { IS_FOR_SUPERUSER, MAY_NEED_SUPERUSER } from '../../merge/core/dump-privileges.ts';
-import { list, type Table, tablesQuery } from '../../pg-tools/schema/catalog.ts';
+import { type Table, tablesQuery } from '../../pg-tools/schema/catalog.ts';
 import { outlineOf } from '../../pg-tools/schema/table-changes.ts';
+import { list } from '../../postgres/catalog/query.ts';
 import type { CopyJournal } from '../core/copy-journal.ts';
 import { isRejection, NeedsCopy, rejectionOf, type Target } from '../core/sessions.ts';
 import { RejectedWrite } from '../core/rejected-write.ts';

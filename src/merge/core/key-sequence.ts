@@ -1,7 +1,8 @@
 /** Finds the sequence that generates a column's values. */
 import type { Client } from 'pg';
+import { bareTypeOf } from '../../postgres/catalog/relations.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
-import { bareTypeOf, type Column, IS_USERS, readJson, type Table } from './tables.ts';
+import { type Column, IS_USERS, readJson, type Table } from './tables.ts';
 import { inScope } from './scope.ts';
 
 export interface NumberedColumn {

@@ -5,6 +5,7 @@
  * using an index. This one mechanism restricts every query, including those of pg-delta.
  */
 import type { Client } from 'pg';
+import type { Query } from '../../postgres/catalog/query.ts';
 
 /** The OIDs of the system catalogs that are filtered by a merge's scope. */
 export const SCOPED_CATALOGS = {
@@ -41,6 +42,11 @@ export function inScope(client: Client, sql: string): string {
   return hidden.length === 0 ? sql : `WITH ${hidden.join(', ')} SELECT * FROM (${sql}\n) AS scoped`;
 }
 
+/** Like `inScope`, for a query that is passed to `read`. */
+export function scoped<Row>(client: Client, query: Query<Row>): Query<Row> {
+  return { ...query, json: inScope(client, query.json) };
+}
+
 /**
  * Restricts the session's catalog queries to the objects in the merge's scope. `catalogs` are the OIDs of all catalogs.
  */
@@ -48,7 +54,7 @@ export function setScope(client: Client, objects: readonly ObjectAddress[], cata
   const any = (oids: readonly number[]): string => `= ANY ('{${oids.join()}}'::oid[])`;
   const inCatalog = (catalog: number): string =>
     any(objects.flatMap((each) => (each.catalog === catalog ? each.oid : [])));
-  const scoped: readonly number[] = Object.values(SCOPED_CATALOGS);
+  const filtered: readonly number[] = Object.values(SCOPED_CATALOGS);
   const [relations, types] = [inCatalog(SCOPED_CATALOGS.pg_class), inCatalog(SCOPED_CATALOGS.pg_type)];
   scopes.set(client, {
     pg_class: `oid ${relations}`,
@@ -66,8 +72,8 @@ export function setScope(client: Client, objects: readonly ObjectAddress[], cata
     pg_type: `oid < 16384 OR oid ${types}`,
     pg_proc: `oid < 16384 OR oid ${inCatalog(SCOPED_CATALOGS.pg_proc)}`,
     pg_depend: [
-      ...scoped.map((catalog) => `classid = ${catalog} AND objid ${inCatalog(catalog)}`),
-      `classid ${any(catalogs.filter((catalog) => !scoped.includes(catalog)))}`,
+      ...filtered.map((catalog) => `classid = ${catalog} AND objid ${inCatalog(catalog)}`),
+      `classid ${any(catalogs.filter((catalog) => !filtered.includes(catalog)))}`,
     ].join(' OR '),
   });
 }

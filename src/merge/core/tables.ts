@@ -5,14 +5,25 @@
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
 import { IS_EXTENSION_HISTORY } from '../../postgres/catalog/extension-history.ts';
-import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
+import { not, pick, read, sql } from '../../postgres/catalog/query.ts';
+import {
+  COLUMN,
+  columns,
+  CONSTRAINT,
+  constraints,
+  INDEX,
+  INDEX_COLUMN,
+  indexColumns,
+  indexes,
+  related,
+  RELATION,
+  relations,
+} from '../../postgres/catalog/relations.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
-import { inScope } from './scope.ts';
+import { scoped } from './scope.ts';
 
 /** Type parsers that return every value in Postgres' text format. */
 export const AS_TEXT = { getTypeParser: () => String };
-
-const DEFAULT_COLLATION = 100;
 
 export interface Column {
   readonly name: string;
@@ -93,61 +104,41 @@ export const IS_USERS = `n.nspname NOT IN ('pg_catalog', 'information_schema') A
     WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.refclassid = 'pg_extension'::regclass
       AND d.deptype = 'e' AND c.oid <> ALL (COALESCE(e.extconfig, '{}')))`;
 
-/** Returns SQL that computes `Column.bareType`. `type` is a SQL expression for the type's OID. */
-export const bareTypeOf = (type: string): string => `(WITH RECURSIVE over (type, base) AS (
-    SELECT oid, typbasetype FROM pg_type WHERE oid = ${type}
-    UNION ALL SELECT base, (SELECT typbasetype FROM pg_type WHERE oid = base) FROM over WHERE base <> 0)
-  SELECT format_type(type, -1) FROM over WHERE base = 0)`;
+const COLUMNS = columns(
+  {
+    ...pick(COLUMN, 'name', 'number', 'type', 'bareType', 'collation'),
+    missing: sql<string | null>(
+      `CASE WHEN ${RELATION.isPartitioned} THEN ${COLUMN.missingInPartitions} ELSE ${COLUMN.missing} END`,
+    ),
+    default: sql<string | null>(`CASE WHEN ${COLUMN.isIdentity} THEN 'GENERATED AS IDENTITY'
+      ELSE coalesce(${COLUMN.expression}, ${COLUMN.typeDefault}) END`),
+    isNotNull: COLUMN.isNotNull,
+    isAlwaysGenerated: COLUMN.isAlwaysIdentity,
+  },
+  { where: not(COLUMN.isGenerated) },
+);
 
-const MISSING_IN_PARTS = `SELECT p.attmissingval::text
-  FROM pg_partition_tree(c.oid) JOIN pg_attribute p ON p.attrelid = relid
-  WHERE p.attname = a.attname AND p.atthasmissing ORDER BY relid LIMIT 1`;
-
-const COLUMNS = `SELECT json_agg(json_build_object(
-    'name', attname,
-    'number', attnum,
-    'type', format_type(atttypid, atttypmod),
-    'bareType', ${bareTypeOf('atttypid')},
-    'collation', CASE WHEN attcollation NOT IN (0, ${DEFAULT_COLLATION}) THEN attcollation::regcollation::text END,
-    'missing', (COALESCE(attmissingval::text, CASE WHEN c.relkind = 'p' THEN (${MISSING_IN_PARTS}) END)::text[])[1],
-    'default', CASE
-      WHEN attidentity <> '' THEN 'GENERATED AS IDENTITY'
-      WHEN atthasdef THEN (
-        SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum)
-      ELSE (SELECT typdefault FROM pg_type WHERE oid = atttypid) END,
-    'isNotNull', attnotnull,
-    'isAlwaysGenerated', attidentity = 'a') ORDER BY attnum)
-  FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''`;
-
-const KEYS = `SELECT json_agg(key ORDER BY indisprimary DESC, indexrelid) FROM pg_index i, LATERAL (
-    SELECT json_build_object(
-      'keyIndex', (SELECT relname FROM pg_class WHERE oid = i.indexrelid),
-      'key', json_agg(a.attname ORDER BY place),
-      'keyOperators', json_agg(${operatorNamed(equalityOf('i.indclass[place::int - 1]'))} ORDER BY place)) AS key
-    FROM unnest(i.indkey) WITH ORDINALITY AS k (number, place)
-      JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = k.number
-    WHERE k.place <= i.indnkeyatts HAVING bool_and(a.attnotnull AND a.attgenerated = '')) AS found
-  WHERE i.indrelid = c.oid AND i.indisunique AND i.indimmediate AND i.indisvalid
-    AND i.indpred IS NULL AND i.indexprs IS NULL`;
+const KEYS = indexes(
+  {
+    name: INDEX.name,
+    parts: indexColumns({ ...pick(COLUMN, 'name', 'isNotNull', 'isGenerated'), equals: INDEX_COLUMN.equals }).all,
+  },
+  { where: INDEX.isKey },
+);
 const NO_KEY: Key = { key: null, keyIndex: null, keyOperators: [] };
 
-const PARTS = `SELECT json_agg(json_build_object(
-    'schema', pn.nspname,
-    'name', p.relname,
-    'relfilenode', pg_relation_filenode(p.oid)::int8) ORDER BY p.oid)
-  FROM pg_class p JOIN pg_namespace pn ON pn.oid = p.relnamespace
-  WHERE p.relkind = 'r' AND p.oid = ANY (CASE c.relkind
-    WHEN 'r' THEN ARRAY[c.oid]
-    ELSE ARRAY(SELECT relid::oid FROM pg_partition_tree(c.oid) WHERE isleaf) END)`;
+/** The function also finds the files of catalogs. */
+const PART = { ...pick(RELATION, 'schema', 'name'), relfilenode: sql<number>('pg_relation_filenode(c.oid)::int8') };
 
-const CONSTRAINED = `SELECT json_agg(a.attname) FROM pg_attribute a
-  WHERE a.attrelid = c.oid AND a.attnum > 0 AND (a.attidentity = 'a' OR EXISTS (
-    SELECT FROM pg_index i
-    WHERE i.indrelid = c.oid AND (i.indisunique OR i.indisexclusion) AND NOT i.indisprimary
-      AND (a.attnum = ANY (i.indkey) OR i.indexprs IS NOT NULL OR i.indpred IS NOT NULL)))`;
+const IS_CONSTRAINED = indexes(INDEX.name, {
+  where: `${INDEX.isConstraining} AND NOT ${INDEX.isPrimary}
+    AND (a.attnum = ANY (i.indkey) OR ${INDEX.hasExpression} OR ${INDEX.isPartial})`,
+}).exists;
 
-const REFERENCES = `SELECT json_agg(DISTINCT confrelid::int8) FROM pg_constraint
-  WHERE conrelid = c.oid AND contype = 'f' AND confrelid <> c.oid`;
+const REFERENCES = constraints(CONSTRAINT.target, {
+  where: `k.contype = 'f' AND k.confrelid <> c.oid`,
+  orderBy: CONSTRAINT.target,
+});
 
 /**
  * Condition that a foreign key references the table. It reads the catalogs without the merge's scope, because the
@@ -163,35 +154,28 @@ const EXTENSION = `SELECT json_build_object('version', extversion, 'filter',
   extcondition[array_position(extconfig, c.oid)])
   FROM pg_extension WHERE c.oid = ANY (extconfig)`;
 
-/** Returns a query with one JSON description for each table that matches `condition`. */
-const tablesWhere = (condition: string): string => `SELECT json_build_object(
-    'oid', c.oid::int8,
-    'schema', n.nspname,
-    'name', c.relname,
-    'isPartitioned', c.relkind = 'p',
-    'lastNumber', c.relnatts,
-    'generated', ARRAY(
-      SELECT attname FROM pg_attribute WHERE attrelid = c.oid AND NOT attisdropped AND attgenerated <> ''),
-    'constrained', COALESCE((${CONSTRAINED}), '[]'),
-    'references', COALESCE((${REFERENCES}), '[]'),
-    'columns', COALESCE((${COLUMNS}), '[]'),
-    'keys', COALESCE((${KEYS}), '[]'),
-    'parts', COALESCE((${PARTS}), '[]'),
-    'extension', (${EXTENSION}),
-    'isReferenced', ${IS_REFERENCED},
-    'has_foreign_parts', c.relkind = 'p' AND EXISTS (
-      SELECT FROM pg_partition_tree(c.oid) t JOIN pg_class f ON f.oid = t.relid WHERE f.relkind = 'f'))::text
-  FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-  WHERE c.relkind IN ('r', 'p') AND ${condition}
-  ORDER BY n.nspname, c.relname`;
-const HAS_COMPARED_DATA = `c.relpersistence = 'p' AND ${IS_USERS} AND NOT ${IS_EXTENSION_HISTORY}`;
-const TABLES = tablesWhere(`NOT c.relispartition AND ${HAS_COMPARED_DATA}`);
+const TABLE = {
+  ...pick(RELATION, 'oid', 'schema', 'name', 'isPartitioned', 'lastNumber'),
+  generated: columns(COLUMN.name, { where: COLUMN.isGenerated }).all,
+  constrained: columns(COLUMN.name, { where: `${COLUMN.isAlwaysIdentity} OR ${IS_CONSTRAINED}` }).all,
+  references: REFERENCES.all,
+  columns: COLUMNS.all,
+  keys: KEYS.all,
+  parts: related(RELATION.tree, PART, { where: `c.relkind = 'r'` }).all,
+  extension: sql<Table['extension']>(EXTENSION),
+  isReferenced: sql<boolean>(IS_REFERENCED),
+  has_foreign_parts: sql<boolean>(
+    `${RELATION.isPartitioned} AND ${related(RELATION.tree, RELATION.oid, { where: `c.relkind = 'f'` }).exists}`,
+  ),
+};
+const tablesWhere = (condition: string) => relations(TABLE, { where: `${RELATION.isTable} AND ${condition}` });
+const HAS_COMPARED_DATA = `${RELATION.isLogged} AND ${IS_USERS} AND NOT ${IS_EXTENSION_HISTORY}`;
+const TABLES = tablesWhere(`NOT ${RELATION.isPartition} AND ${HAS_COMPARED_DATA}`);
 
-const SEQUENCES = `SELECT json_build_object(
-    'schema', n.nspname, 'name', c.relname, 'relfilenode', c.relfilenode::int8)::text
-  FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-  WHERE c.relkind = 'S' AND ${HAS_COMPARED_DATA}
-  ORDER BY n.nspname, c.relname`;
+const SEQUENCES = relations(
+  { ...pick(RELATION, 'schema', 'name'), relfilenode: RELATION.file },
+  { where: `c.relkind = 'S' AND ${HAS_COMPARED_DATA}` },
+);
 
 /** Selects a note for each relation whose rows a diff or merge does not compare, ordered by name. */
 const LEFT_OUT = `SELECT format('%I.%I: %s', n.nspname, c.relname, CASE
@@ -204,7 +188,7 @@ const LEFT_OUT = `SELECT format('%I.%I: %s', n.nspname, c.relname, CASE
 
 /** Reads the user tables. Referenced tables come before the tables that reference them, except in cycles. */
 export async function readTables(client: Client): Promise<Table[]> {
-  const tables = new Map((await readWithKeys(client, inScope(client, TABLES))).map((table) => [table.oid, table]));
+  const tables = new Map((await readWithKeys(client, scoped(client, TABLES))).map((table) => [table.oid, table]));
   const ordered = new Set<Table>();
   const visited = new Set<Table>();
   const visit = (table: Table | undefined): void => {
@@ -226,24 +210,32 @@ export function readNamed(client: Client, tables: readonly Pick<Table, 'schema' 
   return readWithKeys(client, tablesWhere(`c.oid IN (${oids.join(', ')})`));
 }
 
-async function readWithKeys(client: Client, query: string): Promise<Table[]> {
-  const tables = await readJson<Omit<Table, keyof Key>>(client, query);
-  return tables.map((table) => ({ ...table, ...(table.keys[0] ?? NO_KEY) }));
+async function readWithKeys(client: Client, query: typeof TABLES): Promise<Table[]> {
+  return (await read(client, query)).map((table) => {
+    const keys = table.keys
+      .filter(({ parts }) => parts.every(({ isNotNull, isGenerated }) => isNotNull && !isGenerated))
+      .map(({ name, parts }) => ({
+        keyIndex: name,
+        key: parts.map((part) => part.name),
+        keyOperators: parts.map((part) => part.equals),
+      }));
+    return { ...table, references: [...new Set(table.references)], keys, ...(keys[0] ?? NO_KEY) };
+  });
 }
 
 /**
- * Returns a copy of the table's description that uses `columns` as the key. Returns undefined if the table has no
- * unique index on exactly those columns.
+ * Returns a copy of the table's description that uses the named columns as the key. Returns undefined if the table has
+ * no unique index on exactly those columns.
  */
-export function withKey(table: Table, columns: readonly string[]): Table | undefined {
+export function withKey(table: Table, names: readonly string[]): Table | undefined {
   const found = table.keys.find(
-    ({ key }) => key!.length === columns.length && key!.every((name) => columns.includes(name)),
+    ({ key }) => key!.length === names.length && key!.every((name) => names.includes(name)),
   );
   return found && { ...table, ...found };
 }
 
 export function readSequences(client: Client): Promise<Part[]> {
-  return readJson<Part>(client, inScope(client, SEQUENCES));
+  return read(client, scoped(client, SEQUENCES));
 }
 
 export async function readLeftOut(client: Client): Promise<string[]> {

@@ -4,6 +4,7 @@
  */
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
+import { bareTypeOf } from '../../postgres/catalog/relations.ts';
 import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { hasKeyIn, isTrueOfAny, keyColumns, OWN_EQUALS } from '../core/by-keys.ts';
@@ -11,7 +12,7 @@ import { conflictMessage } from '../core/conflict-messages.ts';
 import type { Conflicts, FoundConflict } from '../core/conflicts.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import { inBatches } from '../core/spool.ts';
-import { bareTypeOf, readCells, readJson, readNamed, type Table } from '../core/tables.ts';
+import { readCells, readJson, readNamed, type Table } from '../core/tables.ts';
 import type { MergeRole } from '../core/user-privileges.ts';
 
 /** The key of an inserted or updated row. An update also has the indexes of the table's columns that it changed. */

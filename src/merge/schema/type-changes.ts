@@ -1,7 +1,7 @@
 /** Handles ALTER COLUMN … TYPE: which dependent objects must be dropped while it runs, and which cast it uses. */
 import type { Fact, FactBase } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
-import { bareTypeOf } from '../core/tables.ts';
+import { bareTypeOf } from '../../postgres/catalog/relations.ts';
 import { withDependents } from './early-schema.ts';
 import { isGenerated } from './generated-columns.ts';
 import type { Core } from './merge-facts.ts';

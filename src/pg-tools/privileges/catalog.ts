@@ -3,9 +3,9 @@
  * on. Any role can run these queries, and they lock no user table. The search path must have no user schema.
  */
 import type { Client } from 'pg';
+import { list } from '../../postgres/catalog/query.ts';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 import { arrayLiteral, digestSql, IS_EXPIRED } from '../../postgres/sql-text.ts';
-import { list } from '../schema/catalog.ts';
 
 export type Query = <Row>(sql: string) => Promise<Row[]>;
 

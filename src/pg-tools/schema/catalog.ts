@@ -1,4 +1,18 @@
 /** What the schema planner reads from the catalogs in addition to pg_dump's output. Identities are OIDs. */
+import { list, pick, type Query, sql } from '../../postgres/catalog/query.ts';
+import {
+  COLUMN,
+  columns,
+  CONSTRAINT,
+  constraints,
+  INDEX,
+  indexColumns,
+  indexes,
+  RELATION,
+  relations,
+  SEQUENCE,
+  sequences,
+} from '../../postgres/catalog/relations.ts';
 
 export interface Column {
   /** The `attnum`, which survives a rename and is never used again. */
@@ -118,58 +132,91 @@ export const STORAGE = `CASE WHEN relkind = 'r' AND reltoastrelid <> 0 THEN relt
 /** An expression on pg_class that changes whenever the schema's row does, even if it is renamed and renamed back. */
 export const SCHEMA_VERSION = `(SELECT oid || ' ' || xmin FROM pg_namespace WHERE oid = relnamespace)`;
 
-const NAMED = `c.oid::int8 AS oid, nspname AS schema, relname AS "ownName", format('%I.%I', nspname, relname) AS name`;
+const NAMED = { ...pick(RELATION, 'oid', 'schema'), ownName: RELATION.name, name: RELATION.qualifiedName };
 
 export const columnsVersion = (table: string): string =>
   `(SELECT count(*) || ':' || coalesce(sum(xmin::text::int8), 0) FROM pg_attribute WHERE attrelid = ${table})`;
 
-/** Returns a query for `Table` rows. `from` has the columns of pg_class, and `nspname`. */
-export function tablesQuery(from: string, major: number): string {
+/** The index by which streamed changes find their rows. The stream lacks generated columns. */
+const IS_STREAMED_KEY = `${INDEX.isReplicaIdentity}
+  AND NOT ${indexColumns(COLUMN.number, { where: COLUMN.isGenerated }).exists}`;
+
+/** Unlike `indexColumns`, this has the columns in the table's order, and each of them once. */
+const IS_IN_KEY = 'a.attnum = ANY (i.indkey[:i.indnkeyatts - 1])';
+const KEY = indexes(
+  {
+    // Identify a key by its constraint's OID if it has one, because REINDEX CONCURRENTLY changes the index's OID.
+    oid: sql<number>(`coalesce((SELECT oid FROM pg_constraint
+      WHERE conrelid = i.indrelid AND conindid = i.indexrelid AND contype IN ('p', 'u')), i.indexrelid)::int8`),
+    columns: columns(COLUMN.number, { where: IS_IN_KEY }).all,
+    columnsVersion: sql<string>(
+      `SELECT sum(value)::text FROM (${columns(sql('a.xmin::text::int8'), { where: IS_IN_KEY }).text}) AS versions`,
+    ),
+  },
+  { where: IS_STREAMED_KEY },
+);
+
+const CONSTRAINTS = constraints(
+  {
+    ...pick(CONSTRAINT, 'oid', 'name'),
+    sql: CONSTRAINT.definition,
+    isCheck: sql<boolean>(`k.contype = 'c'`),
+    isInherited: CONSTRAINT.isInherited,
+  },
+  { where: `k.contype IN ('c', 'n') AND ${CONSTRAINT.isValid}`, orderBy: 'k.oid' },
+);
+
+function columnsIn(major: number): Query<Column> {
   const compression = major >= 14 ? 'attcompression' : `''::"char"`;
-  const columns = `SELECT attnum AS number, attname AS name, format_type(atttypid, NULL) AS "typeName",
-      concat_ws(' ', atttypid, atttypmod, attcollation) AS "typeId", format_type(atttypid, atttypmod) AS type,
-      CASE WHEN attcollation <> typcollation THEN ' COLLATE ' || attcollation::regcollation ELSE '' END AS collation,
-      attnotnull AS "isNotNull", attgenerated <> '' AS "isGenerated", attinhcount > 0 AS "isInherited",
-      attgenerated = 'v' AS "isVirtual",
-      (SELECT json_build_object('oid', d.oid::int8, 'sql', pg_get_expr(adbin, adrelid)) FROM pg_attrdef d
-        WHERE adrelid = attrelid AND adnum = attnum) AS default,
-      CASE WHEN atthasmissing THEN array_to_string(attmissingval, '') END AS missing,
-      array_remove(ARRAY['SET STATISTICS ' || coalesce(attstattarget, -1),
-        'SET STORAGE ' || CASE attstorage WHEN 'p' THEN 'PLAIN' WHEN 'e' THEN 'EXTERNAL' WHEN 'm' THEN 'MAIN'
-          ELSE 'EXTENDED' END,
-        CASE WHEN typstorage <> 'p' THEN 'SET COMPRESSION ' ||
-          CASE ${compression} WHEN 'p' THEN 'pglz' WHEN 'l' THEN 'lz4' ELSE 'default' END END], NULL) AS settings,
-      coalesce(attstattarget, -1) = -1 AND attstorage = typstorage AND ${compression} = '' AS "hasDefaultSettings",
-      ARRAY(SELECT o FROM unnest(attoptions) AS o WHERE o !~ '^pg_attver=') AS options
-    FROM pg_attribute JOIN pg_type t ON t.oid = atttypid
-    WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped ORDER BY attnum`;
-  const constraints = `SELECT k.oid::int8, conname AS name, pg_get_constraintdef(k.oid) AS sql,
-      contype = 'c' AS "isCheck", NOT conislocal AS "isInherited"
-    FROM pg_constraint k WHERE conrelid = c.oid AND contype IN ('c', 'n') AND convalidated ORDER BY k.oid`;
-  const keyColumns = `pg_attribute WHERE attrelid = c.oid AND attnum = ANY ((indkey::int2[])[0:indnkeyatts - 1])`;
-  // Identify a key by its constraint's OID if it has one, because REINDEX CONCURRENTLY changes the index's OID.
-  const key = `SELECT json_build_object('oid', coalesce(k.oid, indexrelid)::int8,
-      'columns', ARRAY(SELECT attnum FROM ${keyColumns}),
-      'columnsVersion', (SELECT sum(xmin::text::int8)::text FROM ${keyColumns}))
-    FROM pg_index LEFT JOIN pg_constraint k ON conrelid = indrelid AND conindid = indexrelid AND contype IN ('p', 'u')
-    WHERE indrelid = c.oid AND indisvalid AND indimmediate
-      AND CASE relreplident WHEN 'i' THEN indisreplident WHEN 'n' THEN false ELSE indisprimary END
-      AND NOT EXISTS (SELECT FROM ${keyColumns} AND attgenerated <> '') LIMIT 1`;
-  return `SELECT ${NAMED}, relkind = 'r' AND relpersistence = 'p' AS "hasRows", relfilenode::int8 AS file,
-      ${STORAGE} AS storage, (SELECT xmin::text FROM pg_type WHERE oid = reltype) AS "nameVersion",
-      ${SCHEMA_VERSION} AS "schemaVersion",
-      (${key}) AS key, relreplident = 'f' OR EXISTS (${key}) AS "hasIdentity",
-      ${columnsVersion('c.oid')} AS "columnsVersion", relnatts AS "columnCount",
-      ${list(columns)} AS columns, ${list(constraints)} AS constraints,
-      ARRAY(SELECT inhparent::int8 FROM pg_inherits WHERE inhrelid = c.oid ORDER BY inhseqno) AS parents,
-      pg_partition_root(c.oid)::oid::int8 AS root,
-      array_remove(ARRAY[CASE WHEN relforcerowsecurity THEN '' ELSE 'NO ' END || 'FORCE ROW LEVEL SECURITY',
-        'REPLICA IDENTITY ' || CASE relreplident WHEN 'd' THEN 'DEFAULT' WHEN 'f' THEN 'FULL' WHEN 'n' THEN 'NOTHING'
-        END], NULL) AS settings,
-      coalesce(reloptions, '{}') ||
-        ARRAY(SELECT 'toast.' || unnest(t.reloptions) FROM pg_class t WHERE t.oid = c.reltoastrelid) AS options,
-      concat_ws(' ', relkind, relpersistence, reloftype) AS fixed
-    FROM ${from} AS c WHERE relkind IN ('r', 'p') ORDER BY c.oid`;
+  return columns({
+    ...pick(COLUMN, 'number', 'name'),
+    typeName: sql<string>('format_type(atttypid, NULL)'),
+    typeId: sql<string>(`concat_ws(' ', atttypid, atttypmod, attcollation)`),
+    type: COLUMN.type,
+    collation: sql<string>(
+      `CASE WHEN attcollation <> typcollation THEN ' COLLATE ' || attcollation::regcollation ELSE '' END`,
+    ),
+    ...pick(COLUMN, 'isNotNull', 'isGenerated', 'isInherited', 'isVirtual'),
+    default: sql<Column['default']>(`CASE WHEN ${COLUMN.hasExpression}
+      THEN json_build_object('oid', ${COLUMN.expressionOid}, 'sql', ${COLUMN.expression}) END`),
+    missing: COLUMN.missing,
+    settings: sql<string[]>(`array_remove(ARRAY['SET STATISTICS ' || coalesce(attstattarget, -1),
+      'SET STORAGE ' || CASE attstorage WHEN 'p' THEN 'PLAIN' WHEN 'e' THEN 'EXTERNAL' WHEN 'm' THEN 'MAIN'
+        ELSE 'EXTENDED' END,
+      CASE WHEN typstorage <> 'p' THEN 'SET COMPRESSION ' ||
+        CASE ${compression} WHEN 'p' THEN 'pglz' WHEN 'l' THEN 'lz4' ELSE 'default' END END], NULL)`),
+    hasDefaultSettings: sql<boolean>(
+      `coalesce(attstattarget, -1) = -1 AND attstorage = typstorage AND ${compression} = ''`,
+    ),
+    options: sql<string[]>(`ARRAY(SELECT o FROM unnest(attoptions) AS o WHERE o !~ '^pg_attver=')`),
+  });
+}
+
+/** Returns a query for `Table` rows. `from` has the columns of pg_class. */
+export function tablesQuery(from: string, major: number): string {
+  const table = {
+    ...NAMED,
+    hasRows: sql<boolean>(`relkind = 'r' AND ${RELATION.isLogged}`),
+    file: RELATION.file,
+    storage: sql<string>(STORAGE),
+    nameVersion: sql<string>('SELECT xmin::text FROM pg_type WHERE oid = reltype'),
+    schemaVersion: sql<string>(SCHEMA_VERSION),
+    key: KEY.first,
+    hasIdentity: sql<boolean>(`relreplident = 'f' OR ${KEY.exists}`),
+    columnsVersion: sql<string>(columnsVersion('c.oid')),
+    columnCount: RELATION.lastNumber,
+    columns: columnsIn(major).all,
+    constraints: CONSTRAINTS.all,
+    ...pick(RELATION, 'parents', 'root'),
+    settings: sql<string[]>(`array_remove(ARRAY[
+      CASE WHEN relforcerowsecurity THEN '' ELSE 'NO ' END || 'FORCE ROW LEVEL SECURITY',
+      'REPLICA IDENTITY ' || CASE relreplident WHEN 'd' THEN 'DEFAULT' WHEN 'f' THEN 'FULL' WHEN 'n' THEN 'NOTHING'
+      END], NULL)`),
+    options: sql<string[]>(`coalesce(reloptions, '{}') ||
+      ARRAY(SELECT 'toast.' || unnest(t.reloptions) FROM pg_class t WHERE t.oid = c.reltoastrelid)`),
+    fixed: sql<string>(`concat_ws(' ', relkind, relpersistence, reloftype)`),
+  };
+  return (relations(table, { from, where: RELATION.isTable, orderBy: 'c.oid' }) satisfies Query<Table>).text;
 }
 
 /** Returns a query for each list of `SchemaCatalog` that describes objects. `from` is as for `tablesQuery`. */
@@ -178,10 +225,10 @@ export function catalogQueries(from: string, major: number): Record<string, stri
     WHERE conindid = ${index} AND contype IN ('p', 'u', 'x')), '1259/' || ${index})`;
   return {
     tables: tablesQuery(from, major),
-    sequences: `SELECT ${NAMED}, relpersistence = 'p' AS "isLogged", seqincrement > 0 AS "isAscending",
-        format('AS %s INCREMENT %s MINVALUE %s MAXVALUE %s START %s CACHE %s %s', seqtypid::regtype, seqincrement,
-          seqmin, seqmax, seqstart, seqcache, CASE WHEN seqcycle THEN 'CYCLE' ELSE 'NO CYCLE' END) AS options
-      FROM ${from} c JOIN pg_sequence ON seqrelid = c.oid ORDER BY c.oid`,
+    sequences: sequences(
+      { ...NAMED, isLogged: RELATION.isLogged, ...pick(SEQUENCE, 'isAscending', 'options') },
+      { from, orderBy: 'c.oid' },
+    ).text,
     enums: `SELECT t.oid::int8, nspname AS schema, typname AS "ownName", format('%I.%I', nspname, typname) AS name,
         ${list(`SELECT e.oid::int8, enumlabel AS label FROM pg_enum e WHERE enumtypid = t.oid ORDER BY enumsortorder`)}
           AS labels
@@ -194,9 +241,4 @@ export function catalogQueries(from: string, major: number): Record<string, stri
       FROM pg_inherits JOIN pg_index ON indexrelid = inhrelid JOIN pg_class c ON c.oid = inhrelid
         JOIN pg_namespace n ON n.oid = relnamespace`,
   };
-}
-
-/** Returns an SQL expression for a query's rows as a JSON array. */
-export function list(query: string): string {
-  return `(SELECT coalesce(json_agg(item), '[]') FROM (${query}) AS item)`;
 }

@@ -1,5 +1,18 @@
 /** Reads what the planner must know about a database from its system catalogs. */
 import type { Client } from 'pg';
+import { not, pick, type Query, sql } from '../../postgres/catalog/query.ts';
+import {
+  COLUMN,
+  columns,
+  CONSTRAINT,
+  foreignKeys,
+  INDEX,
+  INDEX_COLUMN,
+  indexColumns,
+  indexes,
+  RELATION,
+  relations,
+} from '../../postgres/catalog/relations.ts';
 
 export interface Catalog {
   /** The session's search path, including pg_catalog. Absent from a stored catalog, which serves all sessions. */
@@ -162,7 +175,7 @@ const IS_SMALL_SEQUENCE = `(seqmax < ${Number.MAX_SAFE_INTEGER} OR seqincrement 
 /** With a larger increment, a shard could use up its own range of a sequence's values. */
 export const ID_INCREMENT_MAX = 100;
 
-/** Selects the sequence of the column in `pg_attribute`, if the column's default is just the sequence's next value. */
+/** Selects the sequence of the column `a`, if the column's default is just the sequence's next value. */
 const ID_SEQUENCE = `
   SELECT seqrelid::regclass::text FROM pg_sequence JOIN pg_class s ON s.oid = seqrelid AND s.relpersistence = 'p'
   WHERE NOT ${IS_SMALL_SEQUENCE} AND seqincrement <= ${ID_INCREMENT_MAX} AND seqrelid IN (
@@ -174,80 +187,67 @@ const ID_SEQUENCE = `
     WHERE adrelid = attrelid AND adnum = attnum
       AND pg_get_expr(adbin, adrelid) = format('nextval(%L::regclass)', refobjid::regclass))`;
 
-const columnNames = (relation: string, numbers: string): string => `ARRAY(
-  SELECT attname FROM unnest(${numbers}) WITH ORDINALITY AS n(attnum, place)
-  JOIN pg_attribute USING (attnum) WHERE attrelid = ${relation} ORDER BY place)`;
-
 const routinesOf = (catalog: string, oids: string): string => `
   SELECT refobjid::int8 FROM pg_depend
   WHERE classid = '${catalog}'::regclass AND objid IN (${oids}) AND refclassid = 'pg_proc'::regclass`;
 
-const RELATIONS = `
-  SELECT c.oid::int8, n.nspname AS schema, c.relname AS name, c.relkind AS kind,
-    c.oid < ${FIRST_USER_OID} OR c.relkind <> 'v' AND EXISTS (
-      SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e') AS "isSystem",
-    ARRAY(
-      SELECT json_build_object(
-        'name', attname, 'type', format_type(atttypid, atttypmod),
-        'builtInType', (
-          SELECT typname FROM pg_type WHERE oid = atttypid AND typnamespace = 'pg_catalog'::regnamespace
-            AND NOT EXISTS (SELECT FROM pg_collation WHERE oid = attcollation AND NOT collisdeterministic)),
-        'isNullable', NOT attnotnull OR EXISTS (
-          SELECT FROM pg_constraint
-          WHERE conrelid = attrelid AND contype = 'n' AND conkey[1] = attnum AND NOT convalidated),
-        'isGenerated', attgenerated <> '',
-        'hasSequence', attidentity <> '' OR EXISTS (
-          SELECT FROM pg_attrdef WHERE adrelid = attrelid AND adnum = attnum
-            AND pg_get_expr(adbin, adrelid) LIKE 'nextval(%'),
-        'idSequence', CASE WHEN atttypid = 'int8'::regtype AND (atthasdef OR attidentity <> '')
-          THEN (${ID_SEQUENCE}) END,
-        'hasSmallSequence', (atthasdef OR attidentity <> '') AND EXISTS (
-          SELECT FROM pg_sequence WHERE ${IS_SMALL_SEQUENCE} AND seqrelid IN (
-            SELECT objid FROM pg_depend
-            WHERE refclassid = 'pg_class'::regclass AND refobjid = attrelid AND refobjsubid = attnum AND deptype = 'i'
-            UNION ALL
-            SELECT refobjid FROM pg_attrdef d
-              JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = d.oid
-            WHERE adrelid = attrelid AND adnum = attnum)))
-      FROM pg_attribute WHERE attrelid = c.oid AND c.oid >= ${FIRST_USER_OID} AND attnum > 0 AND NOT attisdropped
-      ORDER BY attnum) AS columns,
-    c.relpersistence = 'u' AS "isUnlogged",
-    EXISTS (SELECT FROM pg_sequence WHERE seqrelid = c.oid AND NOT ${IS_SMALL_SEQUENCE}) AS "isLargeSequence",
-    coalesce((SELECT ${columnNames('conrelid', 'conkey')} FROM pg_constraint
-      WHERE conrelid = c.oid AND c.oid >= ${FIRST_USER_OID} AND contype = 'p'), '{}') AS "primaryKey",
-    EXISTS (SELECT FROM ${USER_TRIGGERS} AND tgtype & 8 <> 0) AS "hasDeleteTriggers",
-    ARRAY(SELECT inhparent::int8 FROM pg_inherits WHERE inhrelid = c.oid ORDER BY inhseqno) AS parents,
-    CASE WHEN c.relkind = 'v' AND c.oid >= ${FIRST_USER_OID} THEN pg_get_viewdef(c.oid) END AS query,
-    ARRAY(
+const IS_FILLED = `(${COLUMN.hasExpression} OR ${COLUMN.isIdentity})`;
+const COLUMNS = columns(
+  {
+    ...pick(COLUMN, 'name', 'type'),
+    builtInType: sql<string | null>(
+      `CASE WHEN t.typnamespace = 'pg_catalog'::regnamespace AND ${COLUMN.isDeterministic} THEN t.typname END`,
+    ),
+    isNullable: COLUMN.canHoldNull,
+    isGenerated: COLUMN.isGenerated,
+    hasSequence: sql<boolean>(`${COLUMN.isIdentity} OR coalesce(${COLUMN.expression} LIKE 'nextval(%', false)`),
+    idSequence: sql<string | null>(`CASE WHEN a.atttypid = 'int8'::regtype AND ${IS_FILLED} THEN (${ID_SEQUENCE}) END`),
+    hasSmallSequence: sql<boolean>(`${IS_FILLED} AND EXISTS (
+      SELECT FROM pg_sequence WHERE ${IS_SMALL_SEQUENCE} AND seqrelid = ANY (${COLUMN.sequences}::oid[]))`),
+  },
+  { where: not(RELATION.isBuiltIn) },
+);
+
+const UNIQUE_INDEXES = indexes(
+  {
+    name: INDEX.name,
+    hasEqualNulls: sql<boolean>('i.indnullsnotdistinct'),
+    columns: indexColumns(COLUMN.name, { where: `${INDEX_COLUMN.isDeterministic} AND ${INDEX_COLUMN.excludesEqual}` })
+      .all,
+  },
+  { where: `NOT ${RELATION.isBuiltIn} AND ${INDEX.isConstraining}`, orderBy: INDEX.name },
+);
+
+const RELATIONS: Query<Relation> = relations(
+  {
+    ...pick(RELATION, 'oid', 'schema', 'name', 'kind'),
+    isSystem: sql<boolean>(`${RELATION.isBuiltIn} OR c.relkind <> 'v' AND ${RELATION.isOfExtension}`),
+    columns: COLUMNS.all,
+    isUnlogged: RELATION.isUnlogged,
+    isLargeSequence: sql<boolean>(
+      `EXISTS (SELECT FROM pg_sequence WHERE seqrelid = c.oid AND NOT ${IS_SMALL_SEQUENCE})`,
+    ),
+    primaryKey: sql<string[]>(`CASE WHEN ${RELATION.isBuiltIn} THEN '{}' ELSE ${RELATION.primaryKey} END`),
+    hasDeleteTriggers: sql<boolean>(`EXISTS (SELECT FROM ${USER_TRIGGERS} AND tgtype & 8 <> 0)`),
+    parents: RELATION.parents,
+    query: sql<string | null>(`CASE WHEN c.relkind = 'v' AND NOT ${RELATION.isBuiltIn} THEN pg_get_viewdef(c.oid) END`),
+    policies: sql<string[]>(`ARRAY(
       SELECT e FROM pg_policy, unnest(ARRAY[pg_get_expr(polqual, c.oid), pg_get_expr(polwithcheck, c.oid)]) AS e
-      WHERE polrelid = c.oid AND c.relrowsecurity AND e IS NOT NULL) AS policies,
-    EXISTS (SELECT FROM pg_rewrite WHERE ev_class = c.oid AND ev_type <> '1') AS "hasRules",
-    ARRAY(
+      WHERE polrelid = c.oid AND c.relrowsecurity AND e IS NOT NULL)`),
+    hasRules: sql<boolean>(`EXISTS (SELECT FROM pg_rewrite WHERE ev_class = c.oid AND ev_type <> '1')`),
+    writeRoutines: sql<number[]>(`ARRAY(
       SELECT tgfoid::int8 FROM ${USER_TRIGGERS}
       UNION ${routinesOf('pg_trigger', `SELECT oid FROM ${USER_TRIGGERS}`)}
       UNION ${routinesOf('pg_attrdef', 'SELECT oid FROM pg_attrdef WHERE adrelid = c.oid')}
-      UNION ${routinesOf('pg_constraint', 'SELECT oid FROM pg_constraint WHERE conrelid = c.oid')}) AS "writeRoutines",
-    ARRAY(
-      SELECT json_build_object('name', x.relname, 'hasEqualNulls', indnullsnotdistinct, 'columns', ARRAY(
-        SELECT attname FROM generate_series(0, indnkeyatts - 1) AS k
-        JOIN pg_attribute ON attrelid = c.oid AND attnum = indkey[k]
-        WHERE NOT EXISTS (SELECT FROM pg_collation WHERE oid = indcollation[k] AND NOT collisdeterministic)
-          AND (indisunique OR EXISTS (
-            SELECT FROM pg_constraint JOIN pg_operator o ON o.oid = conexclop[k + 1]
-            WHERE conrelid = c.oid AND conindid = indexrelid AND oprname = '='))
-        ORDER BY k))
-      FROM pg_index JOIN pg_class x ON x.oid = indexrelid
-      WHERE indrelid = c.oid AND c.oid >= ${FIRST_USER_OID} AND (indisunique OR indisexclusion)
-      ORDER BY x.relname) AS "uniqueIndexes",
-    ARRAY(
-      SELECT json_build_object(
-        'name', conname, 'target', confrelid::int8, 'columns', ${columnNames('conrelid', 'conkey')},
-        'targetColumns', ${columnNames('confrelid', 'confkey')},
-        'cascades', confupdtype NOT IN ('a', 'r') OR confdeltype NOT IN ('a', 'r'))
-      FROM pg_constraint WHERE conrelid = c.oid AND contype = 'f' AND conparentid = 0 ORDER BY conname) AS "foreignKeys"
-  FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-  WHERE c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND c.relpersistence <> 't' AND nspname <> 'strata_shards'
-  ORDER BY n.nspname, c.relname`;
+      UNION ${routinesOf('pg_constraint', 'SELECT oid FROM pg_constraint WHERE conrelid = c.oid')})`),
+    uniqueIndexes: UNIQUE_INDEXES.all,
+    foreignKeys: foreignKeys(pick(CONSTRAINT, 'name', 'target', 'columns', 'targetColumns', 'cascades')).all,
+  },
+  {
+    where: `c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND NOT ${RELATION.isTemporary}
+      AND n.nspname <> 'strata_shards'`,
+  },
+);
 
 const ROUTINES = `
   SELECT p.oid::int8, nspname AS schema, proname AS name, provolatile AS volatility,
@@ -270,7 +270,7 @@ const IMPLICIT_ROUTINES = [
  * in views and policies.
  */
 export const CATALOG_OBJECT = `json_build_object(
-  'relations', (SELECT json_agg(r) FROM (${RELATIONS}) r), 'routines', (SELECT json_agg(r) FROM (${ROUTINES}) r),
+  'relations', ${RELATIONS.all}, 'routines', (SELECT json_agg(r) FROM (${ROUTINES}) r),
   'implicitRoutines', ARRAY(${IMPLICIT_ROUTINES}))`;
 
 /**

@@ -1,6 +1,7 @@
 /** Finds rows by their keys, in the source or in the target. A key is a JSON array with the text of each column. */
 import type { Client } from 'pg';
-import { list, type Table } from '../../../pg-tools/schema/catalog.ts';
+import { type Table } from '../../../pg-tools/schema/catalog.ts';
+import { list } from '../../../postgres/catalog/query.ts';
 import { literal, quoteName } from '../../../postgres/sql-text.ts';
 import { ask } from '../source/sessions.ts';
 import { COLUMNS, type TargetColumn } from '../target/written-tables.ts';

@@ -1,6 +1,7 @@
 /** What the engine reads from the source's catalogs in addition to pg_dump's output. Identities are OIDs. */
 import type { Client } from 'pg';
-import { catalogQueries, list, type SchemaCatalog, STORAGE, type Table } from '../../../pg-tools/schema/catalog.ts';
+import { catalogQueries, type SchemaCatalog, STORAGE, type Table } from '../../../pg-tools/schema/catalog.ts';
+import { list } from '../../../postgres/catalog/query.ts';
 import { arrayLiteral } from '../../../postgres/sql-text.ts';
 import { NEEDS_FIRST_EPOCH } from '../../source/transaction-ids.ts';
 import { CONFIGURATION_NOT_COPIED } from './extension-relations.ts';

@@ -6,8 +6,8 @@
 import type { Client } from 'pg';
 import type { BoundObjects, FollowExclusions } from '../../../api/follow/follower.ts';
 import { StrataError } from '../../../base/errors.ts';
-import { list } from '../../../pg-tools/schema/catalog.ts';
 import type { SchemaObject } from '../../../pg-tools/schema/objects.ts';
+import { list } from '../../../postgres/catalog/query.ts';
 import { arrayLiteral } from '../../../postgres/sql-text.ts';
 import { exposingViewsQuery, isExcludedSchema, isExcludedTable, isNamedTable, oidsOf, withScope } from './scope.ts';
 import { ask } from './sessions.ts';

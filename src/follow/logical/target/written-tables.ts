@@ -1,6 +1,6 @@
 /** Prepares the target's tables for being written, and restores them before the transaction commits. */
-import { list } from '../../../pg-tools/schema/catalog.ts';
 import { ROW_INDEXES } from '../../../compute/admin/follow-state.ts';
+import { list } from '../../../postgres/catalog/query.ts';
 import { literal, quoteName } from '../../../postgres/sql-text.ts';
 import { HASHABLE, type HashedColumn, rowIndexOf, validation } from './row-index.ts';
 import type { TargetSession } from './session.ts';
