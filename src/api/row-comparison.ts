@@ -4,6 +4,7 @@
  */
 
 import type { Range } from '../base/ranges.ts';
+import type { SequenceState } from '../postgres/catalog/sequence-states.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 import type { RowlessTerms } from './merge/rowless.ts';
 import type { SideCommits } from './history/side-commits.ts';
@@ -39,12 +40,6 @@ export type RowChange =
   | { readonly kind: 'insert'; readonly after: Cells }
   | { readonly kind: 'update'; readonly before: Cells; readonly after: Cells }
   | { readonly kind: 'delete'; readonly before: Cells };
-
-/** A sequence's state, as setval() takes it. */
-export interface SequenceState {
-  readonly lastValue: string;
-  readonly isCalled: boolean;
-}
 
 export interface SequenceChange {
   readonly schema: string;

@@ -4,6 +4,12 @@
  * or not a column owns it.
  */
 import type { Sequence } from '../../pg-tools/schema/catalog.ts';
+import {
+  isSameState,
+  type SequenceState,
+  setSequenceStates,
+  statesQuery,
+} from '../../postgres/catalog/sequence-states.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { arrayLiteral } from '../../postgres/sql-text.ts';
 import { MUST_CONTINUE } from '../source/sequence-use.ts';
@@ -12,13 +18,8 @@ import { PreparedStatements } from './source/prepared.ts';
 import type { Probe } from './source/probe.ts';
 import type { TargetSession } from './target/session.ts';
 
-interface Value {
-  readonly last: string;
-  readonly isCalled: boolean;
-}
-
 /** Values by the sequence's quoted name. */
-export type SequenceValues = ReadonlyMap<string, Value>;
+export type SequenceValues = ReadonlyMap<string, SequenceState>;
 /** A statement has the same `name` each time that the same sequences are read. */
 type Query = <Row>(name: string, sql: string) => Promise<Row[]>;
 
@@ -40,7 +41,7 @@ export class Sequences {
   readonly #target: TargetSession;
   readonly #inSource: Query;
   /** The cached values of the target's sequences. */
-  readonly #written = new Map<string, Value>();
+  readonly #written = new Map<string, SequenceState>();
   /**
    * Set when a source sequence is found to have moved backwards. The target gets its new value only from this LSN on.
    */
@@ -89,7 +90,7 @@ export class Sequences {
     const restarted: string[] = [];
     for (const { name, isAscending } of sequences) {
       const [was, is] = [this.#written.get(name)!, values.get(name)!];
-      if (isSame(was, is)) values.delete(name);
+      if (isSameState(was, is)) values.delete(name);
       else if (hasGoneBack(was, is, isAscending)) restarted.push(name);
     }
     if (restarted.length > 0 && position < (this.#restartLsn ??= await this.#probe.barrier())) {
@@ -118,25 +119,17 @@ export class Sequences {
   }
 
   async write(values: SequenceValues): Promise<void> {
-    const changed = [...values].filter(([name, value]) => !isSame(this.#written.get(name), value));
+    const changed = [...values].filter(([name, value]) => !isSameState(this.#written.get(name), value));
     if (changed.length === 0) return;
     this.changeCount++;
-    await this.#target.client.query(
-      `SELECT count(setval(name, last, is_called))
-       FROM unnest($1::regclass[], $2::int8[], $3::bool[]) AS new (name, last, is_called)`,
-      [changed.map(([name]) => name), changed.map(([, { last }]) => last), changed.map(([, value]) => value.isCalled)],
-    );
+    await setSequenceStates(this.#target.client, changed);
     for (const [name, value] of changed) this.#written.set(name, value);
   }
 }
 
-function isSame(was: Value | undefined, is: Value): boolean {
-  return was?.last === is.last && was.isCalled === is.isCalled;
-}
-
-function hasGoneBack(was: Value, is: Value, isAscending: boolean): boolean {
-  if (was.last === is.last) return was.isCalled;
-  return isAscending ? BigInt(is.last) < BigInt(was.last) : BigInt(is.last) > BigInt(was.last);
+function hasGoneBack(was: SequenceState, is: SequenceState, isAscending: boolean): boolean {
+  if (was.lastValue === is.lastValue) return was.isCalled;
+  return isAscending ? BigInt(is.lastValue) < BigInt(was.lastValue) : BigInt(is.lastValue) > BigInt(was.lastValue);
 }
 
 /**
@@ -148,8 +141,8 @@ async function readValues(
   by: 'oid' | 'name',
   sequences: readonly FollowedSequence[],
   known?: SequenceValues,
-): Promise<Map<string, Value>> {
-  const values = new Map<string, Value>();
+): Promise<Map<string, SequenceState>> {
+  const values = new Map<string, SequenceState>();
   for (let start = 0; start < sequences.length; start += SEQUENCES_AT_ONCE) {
     const group = sequences.slice(start, start + SEQUENCES_AT_ONCE);
     const all = `${arrayLiteral(group.map((sequence) => String(sequence[by])))}::regclass[]`;
@@ -159,15 +152,12 @@ async function readValues(
     );
     for (const [i, { name }] of group.entries()) {
       const [last, old] = [row!.lasts[i], known?.get(name)];
-      if (last) values.set(name, { last, isCalled: true });
+      if (last) values.set(name, { lastValue: last, isCalled: true });
       else if (old?.isCalled === false) values.set(name, old);
     }
     if (group.every(({ name }) => values.has(name))) continue;
-    const selects = group.map(
-      ({ name }, i) => `SELECT ${i} AS i, last_value AS last, is_called AS "isCalled" FROM ${name}`,
-    );
-    const rows = await query<Value & { i: number }>(`uncalled_${start}`, selects.join(' UNION ALL '));
-    for (const { i, ...value } of rows) values.set(group[i]!.name, value);
+    const states = await query<SequenceState>(`uncalled_${start}`, statesQuery(group.map(({ name }) => name)));
+    for (const [i, state] of states.entries()) values.set(group[i]!.name, state);
   }
   return values;
 }

@@ -1,6 +1,7 @@
 /** Reads the values of unlogged sequences, which have no WAL. Adoption sets them (compute/source-state.ts). */
 import type { SequenceValue } from '../../api/follow/source-state.ts';
 import { StrataError } from '../../base/errors.ts';
+import { type SequenceState, statesQuery } from '../../postgres/catalog/sequence-states.ts';
 import { glance } from '../source/connect.ts';
 import { MUST_CONTINUE } from '../source/sequence-use.ts';
 import type { CatalogSessions } from '../source/visit.ts';
@@ -22,10 +23,9 @@ export async function readUnloggedSequences(visit: CatalogSessions, database: st
 }
 
 async function readValue(visit: CatalogSessions, name: string) {
-  const sql = `SELECT last_value::text AS last, is_called AS "isCalled" FROM ${name}`;
   for (let attempt = 0; attempt < ATTEMPTS; attempt++) {
-    const [value] = await visit.read((client) => glance<Pick<SequenceValue, 'last' | 'isCalled'>>(client, sql));
-    if (value !== undefined) return value;
+    const [state] = await visit.read((client) => glance<SequenceState>(client, statesQuery([name])));
+    if (state !== undefined) return { last: state.lastValue, isCalled: state.isCalled };
   }
   throw new StrataError('unavailable', `could not read the source's sequence ${name}, which may be locked: try again`);
 }

@@ -7,6 +7,7 @@ import { copyLines } from '../../pg-tools/copy-out.ts';
 import { type LargeObjects, largeObjectsQuery } from '../../pg-tools/privileges/catalog.ts';
 import { writeObjects } from '../../pg-tools/privileges/catalog-writes.ts';
 import { runRaw } from '../../pg-tools/raw-query.ts';
+import { deleteLargeObjects } from '../../postgres/catalog/large-objects.ts';
 import { NeedsCopy, type Target } from '../core/sessions.ts';
 
 const OBJECTS_AT_ONCE = 500;
@@ -55,7 +56,7 @@ export async function refreshLargeObjects(
 async function replace(source: Client, target: Target, oids: readonly number[]): Promise<void> {
   if (oids.length === 0) return;
   const client = await target.as('platform');
-  await client.query('SELECT lo_unlink(oid) FROM pg_largeobject_metadata WHERE oid = ANY ($1)', [oids]);
+  await deleteLargeObjects(client, oids);
   for (const group of (await source.query<LargeObjects>(largeObjectsQuery('oid = ANY ($1)'), [oids])).rows) {
     await client.query('SELECT lo_create(unnest($1::oid[]))', [group.oids]);
     await client.query(writeObjects('pg_largeobject_metadata', group.oids, group.owner, group.acl));

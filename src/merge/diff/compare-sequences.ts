@@ -3,13 +3,15 @@
  * were written are read.
  */
 import type { Client } from 'pg';
-import { fileKey, type SequenceChange, type SequenceState } from '../../api/row-comparison.ts';
+import { fileKey, type SequenceChange } from '../../api/row-comparison.ts';
+import { not, pick, read } from '../../postgres/catalog/query.ts';
+import { RELATION, SEQUENCE, sequences } from '../../postgres/catalog/relations.ts';
+import { isSameState, readSequenceStates, type SequenceState } from '../../postgres/catalog/sequence-states.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import type { PairOptions } from './table-pairs.ts';
 import { type Part, readSequences } from '../core/tables.ts';
 
-/** Maximum number of sequences to read in one query. */
-const SEQUENCES_MAX = 200;
+const FALLING = sequences(pick(RELATION, 'schema', 'name'), { where: not(SEQUENCE.isAscending) });
 
 export type Written = Pick<PairOptions, 'changed' | 'databaseOids'>;
 
@@ -40,19 +42,13 @@ export async function changedSequences(
   ]);
   return written.flatMap(({ schema, name }) => {
     const [before, after] = [was.get(quoteName(schema, name)), is.get(quoteName(schema, name))!];
-    const isSame = before?.lastValue === after.lastValue && before.isCalled === after.isCalled;
-    return isSame ? [] : [{ schema, name, before, after }];
+    return isSameState(before, after) ? [] : [{ schema, name, before, after }];
   });
 }
 
 /** Returns the sequences that count downwards, as `quoteName()` writes them. */
 export async function fallingSequences(client: Client): Promise<Set<string>> {
-  const { rows } = await client.query<Pick<Part, 'schema' | 'name'>>(
-    `SELECT nspname AS schema, relname AS name
-     FROM pg_sequence JOIN pg_class c ON c.oid = seqrelid JOIN pg_namespace n ON n.oid = relnamespace
-     WHERE seqincrement < 0`,
-  );
-  return new Set(rows.map(nameOf));
+  return new Set((await read(client, FALLING)).map(nameOf));
 }
 
 function nameOf({ schema, name }: Pick<Part, 'schema' | 'name'>): string {
@@ -60,18 +56,9 @@ function nameOf({ schema, name }: Pick<Part, 'schema' | 'name'>): string {
 }
 
 /** Returns the sequences' states, keyed by `quoteName()`. */
-export async function readStates(
+export function readStates(
   client: Client,
-  sequences: readonly Pick<Part, 'schema' | 'name'>[],
+  named: readonly Pick<Part, 'schema' | 'name'>[],
 ): Promise<Map<string, SequenceState>> {
-  const found = new Map<string, SequenceState>();
-  for (let at = 0; at < sequences.length; at += SEQUENCES_MAX) {
-    const names = sequences.slice(at, at + SEQUENCES_MAX).map(nameOf);
-    const each = names.map((name, place) => `SELECT ${place} AS place, last_value::text, is_called FROM ${name}`);
-    const { rows } = await client.query<{ place: number; last_value: string; is_called: boolean }>(
-      each.join(' UNION ALL '),
-    );
-    for (const row of rows) found.set(names[row.place]!, { lastValue: row.last_value, isCalled: row.is_called });
-  }
-  return found;
+  return readSequenceStates(client, named.map(nameOf));
 }

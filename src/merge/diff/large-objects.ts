@@ -5,6 +5,7 @@
  */
 import type { Client } from 'pg';
 import { type Cells, type ComparedTable, fileKey, LARGE_OBJECTS, type RowChange } from '../../api/row-comparison.ts';
+import { LARGE_OBJECT_CLASS } from '../../postgres/catalog/large-objects.ts';
 import { byteaDigestSql, digestSql, quoteName } from '../../postgres/sql-text.ts';
 import { compareRows } from './compare-rows.ts';
 import { type PairOptions, pairTables, type Side } from './table-pairs.ts';
@@ -19,8 +20,6 @@ const OID_IN: Readonly<Record<string, string>> = {
 };
 const CATALOGS = Object.keys(OID_IN).map((name) => ({ schema: 'pg_catalog', name }));
 const FILES = `SELECT ${CATALOGS.map(({ name }) => `pg_relation_filenode('pg_catalog.${name}')`).join(', ')}`;
-/** LargeObjectRelationId: the `classoid` of a comment on a large object. */
-export const CLASS = '2613';
 const OBJECTS_AT_A_TIME = 1000;
 
 const combined = (order: string): string => digestSql(`string_agg(hash, '' ORDER BY ${order})`);
@@ -39,7 +38,7 @@ const STATES = `SELECT m.oid,
     pg_get_userbyid(lomowner),
     (SELECT jsonb_agg(DISTINCT jsonb_build_array(pg_get_userbyid(nullif(grantee, 0)), privilege_type, is_grantable))
       FROM aclexplode(lomacl) WHERE grantee <> lomowner),
-    (SELECT description FROM pg_description WHERE objoid = m.oid AND classoid = ${CLASS})
+    (SELECT description FROM pg_description WHERE objoid = m.oid AND classoid = ${LARGE_OBJECT_CLASS})
   FROM pg_largeobject_metadata m WHERE m.oid = ANY ($1::oid[])`;
 
 export type LargeObjectComparison = Pick<PairOptions, 'changed' | 'isBase' | 'databaseOids'>;
@@ -68,7 +67,7 @@ export async function findLargeObjects(
     for await (const changes of compareRows(before, after, pair)) {
       for (const change of changes) {
         const row = change.kind === 'insert' ? change.after : change.before;
-        if (classAt < 0 || row[classAt] === CLASS) oids.add(Number(row[oidAt]));
+        if (classAt < 0 || Number(row[classAt]) === LARGE_OBJECT_CLASS) oids.add(Number(row[oidAt]));
       }
     }
   }

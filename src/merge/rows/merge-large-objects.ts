@@ -7,10 +7,17 @@ import assert from 'node:assert/strict';
 import type { Client, DatabaseError } from 'pg';
 import { type Cells, LARGE_OBJECTS, type MergedTable, type RowChange } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
+import {
+  deleteLargeObjectComments,
+  deleteLargeObjects,
+  disownLargeObjects,
+  LARGE_OBJECT_CLASS,
+  listLargeObjects,
+} from '../../postgres/catalog/large-objects.ts';
 import { byteaDigestSql, quoteName } from '../../postgres/sql-text.ts';
 import { type ConflictMessage, conflictMessage } from '../core/conflict-messages.ts';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from '../core/conflicts.ts';
-import { CLASS, COLUMNS, compareLargeObjects, Oids, readLargeObjects } from '../diff/large-objects.ts';
+import { COLUMNS, compareLargeObjects, Oids, readLargeObjects } from '../diff/large-objects.ts';
 import { lockTables } from '../core/lock-tables.ts';
 import type { MergedSides } from '../core/open-merge.ts';
 import { type CellRule, decide, type RowAction } from '../core/three-way.ts';
@@ -19,27 +26,22 @@ const UNIQUE_VIOLATION = '23505';
 const COUNTED = { insert: 'inserted', update: 'updated', delete: 'deleted' } as const;
 const [CONTENT, OWNER, GRANTS, COMMENT] = [1, 2, 3, 4] as const;
 
-const HERE = 'SELECT oid::text FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[])';
 /**
  * Locks the large objects' rows in pg_largeobject_metadata, in order to wait for a concurrent `lo_unlink()`. A table
  * lock would not wait for it, because that function releases its table locks before its transaction commits.
  */
 const HOLD = 'SELECT FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[]) FOR UPDATE';
-/** Deletes the large objects' metadata rows, with their owners and grants. */
-const DISOWN = `WITH objects AS (DELETE FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[]))
-  DELETE FROM pg_shdepend
-  WHERE classid = ${CLASS} AND objid = ANY ($1)
-    AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())`;
 /** Creates the large objects in `$2` with the same owner and grants as the large object `$1`. */
 const OWN_ALIKE = `WITH objects AS (
     INSERT INTO pg_largeobject_metadata (oid, lomowner, lomacl)
     SELECT other, lomowner, lomacl FROM pg_largeobject_metadata, unnest($2::oid[]) AS other WHERE oid = $1)
   INSERT INTO pg_shdepend (dbid, classid, objid, objsubid, refclassid, refobjid, deptype)
   SELECT dbid, classid, other, objsubid, refclassid, refobjid, deptype FROM pg_shdepend, unnest($2::oid[]) AS other
-  WHERE classid = ${CLASS} AND objid = $1 AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())`;
-const UNCOMMENT = `DELETE FROM pg_description WHERE classoid = ${CLASS} AND objoid = ANY ($1::oid[])`;
+  WHERE classid = ${LARGE_OBJECT_CLASS} AND objid = $1
+    AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())`;
 const COMMENT_ON = `INSERT INTO pg_description (objoid, classoid, objsubid, description)
-  SELECT oid, ${CLASS}, 0, text FROM unnest($1::oid[], $2::text[]) AS comments (oid, text) WHERE text IS NOT NULL`;
+  SELECT oid, ${LARGE_OBJECT_CLASS}, 0, text
+  FROM unnest($1::oid[], $2::text[]) AS comments (oid, text) WHERE text IS NOT NULL`;
 
 /** The number of large object chunks to copy at a time, which is 1 MB. */
 const PAGES = 512;
@@ -62,7 +64,7 @@ export async function mergeLargeObjects(sides: MergedSides, oids: Oids, conflict
   };
   const oidsHere = new Oids();
   for (const some of oids) {
-    const here = new Set((await ours.query<{ oid: string }>(HERE, [some])).rows.map(({ oid }) => oid));
+    const here = new Set((await listLargeObjects(ours, some)).map(String));
     for (const oid of here) oidsHere.add(Number(oid));
     await apply(
       some.filter((oid) => !here.has(oid)),
@@ -125,15 +127,15 @@ async function applyChanges(
   const withOther = (...columns: readonly number[]): string[] =>
     [...wanted].flatMap(([oid, cells]) => (columns.some((at) => cells[at] !== present.get(oid)?.[at]) ? [oid] : []));
   const [owned, commented] = [withOther(OWNER, GRANTS), withOther(COMMENT)];
-  await ours.query(DISOWN, [[...deleted, ...owned]]);
+  await deleteLargeObjects(ours, deleted);
+  await disownLargeObjects(ours, owned);
   for (const alike of Map.groupBy(owned, (oid) =>
     JSON.stringify([OWNER, GRANTS].map((at) => wanted.get(oid)![at])),
   ).values()) {
     await own(ours, alike, wanted.get(alike[0]!)!);
   }
-  await ours.query(UNCOMMENT, [[...deleted, ...commented]]);
+  await deleteLargeObjectComments(ours, commented);
   await ours.query(COMMENT_ON, [commented, commented.map((oid) => wanted.get(oid)![COMMENT])]);
-  await ours.query('DELETE FROM pg_largeobject WHERE loid = ANY ($1::oid[])', [deleted]);
   const copied = withOther(CONTENT);
   await copyContent(copied, theirs, ours);
   // Read back and verify the large objects that the merge wrote. No trigger can affect them, so a mismatch is a bug.

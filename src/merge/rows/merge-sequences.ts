@@ -6,7 +6,8 @@
  * by column, and advanced past the column's values.
  */
 import type { Client } from 'pg';
-import type { MergeOutcome, RowMerge, SequenceState } from '../../api/row-comparison.ts';
+import type { MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
+import type { SequenceState } from '../../postgres/catalog/sequence-states.ts';
 import { hasRoomFor, STEP } from '../../postgres/sequence-steps.ts';
 import { literal, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { changedSequences, readStates, type Written } from '../diff/compare-sequences.ts';

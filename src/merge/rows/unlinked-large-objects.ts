@@ -3,6 +3,7 @@
  * Like vacuumlo, this module treats every value of an `oid` or `lo` column as one.
  */
 import type { Client } from 'pg';
+import { listLargeObjects } from '../../postgres/catalog/large-objects.ts';
 import { arrayLiteral, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import type { Doubt } from '../core/conflicts.ts';
 import type { MergedSides } from '../core/open-merge.ts';
@@ -78,10 +79,7 @@ export async function doubtsOnLostObjects(
 
 /** Returns the large objects among `oids` that `side` has unlinked since the merge base. */
 async function unlinkedIn(side: Client, base: Client, oids: readonly string[]): Promise<string[]> {
-  const text = 'SELECT oid FROM pg_largeobject_metadata WHERE oid = ANY ($1::oid[]) ORDER BY oid';
-  const [was, is] = await Promise.all(
-    [base, side].map(async (client) => (await readCells(client, text, [oids])).flat()),
-  );
+  const [was, is] = await Promise.all([listLargeObjects(base, oids), listLargeObjects(side, oids)]);
   const present = new Set(is);
-  return was!.flatMap((oid) => (present.has(oid) ? [] : [oid!]));
+  return was.filter((oid) => !present.has(oid)).map(String);
 }

@@ -1,9 +1,8 @@
 /** Compares and copies the large objects that the source's role can read, with their OIDs. The stream lacks them. */
 import type { Client } from 'pg';
 import { LARGE_OBJECT_DEVIATIONS } from '../../../api/follow/source-state.ts';
-import { THIS_DATABASE } from '../../../pg-tools/privileges/catalog.ts';
+import { deleteLargeObjects, listLargeObjects } from '../../../postgres/catalog/large-objects.ts';
 import type { Parts } from '../parts.ts';
-import { LARGE_OBJECTS } from '../source/probe.ts';
 import { ask } from '../source/sessions.ts';
 import type { TargetSession } from '../target/session.ts';
 import {
@@ -24,10 +23,6 @@ const HEAD_BYTES = 64 * 1024;
 const [SNAPSHOT_MS_MAX, SNAPSHOT_BYTES_MAX] = [2_000, 64 * 1024 * 1024];
 
 const PUT = 'SELECT lo_put($1, $2, $3)';
-/** `lo_unlink` would hold a lock for each object until the commit, and Postgres has room for a few thousand. */
-const UNLINK = `WITH contents AS (DELETE FROM pg_largeobject WHERE loid = ANY ($1)),
-    roles AS (DELETE FROM pg_shdepend WHERE dbid = ${THIS_DATABASE} AND classid = ${LARGE_OBJECTS} AND objid = ANY ($1))
-  DELETE FROM pg_largeobject_metadata WHERE oid = ANY ($1)`;
 const DIGESTS = digestsQuery('oid = ANY ($1)');
 /** Covers only the size and the beginning, so that updating a row never makes the source read a huge object. */
 const HEAD_DIGESTS = `SELECT oid, concat(encode(sha256(lo_get(oid, 0, ${HEAD_BYTES})), 'hex'),
@@ -99,7 +94,7 @@ export class LargeObjectCopies {
     const { snapshots, target: session } = this.#parts;
     const [target, unread] = [session.client, [] as number[]];
     await this.#compareRest();
-    if (this.#deleted.length > 0) await session.asPlatform(() => target.query(UNLINK, [this.#deleted]));
+    if (this.#deleted.length > 0) await session.asPlatform(() => deleteLargeObjects(target, this.#deleted));
     await target.query(
       `SELECT count(CASE WHEN oid IS NULL THEN sign(lo_create(changed)::int8)
          ELSE (SELECT lo_truncate(fd, 0) + lo_close(fd) FROM lo_open(oid, ${INV_WRITE}) AS fd) END)
@@ -126,8 +121,7 @@ export class LargeObjectCopies {
   /** Finds the new and the deleted objects. Returns those that are not known to have changed. */
   async #list(source: Client): Promise<number[]> {
     const wanted = new Set((await ask<{ oid: number }>(source, `SELECT oid ${READABLE}`)).map(({ oid }) => oid));
-    const { rows } = await this.#parts.target.client.query<{ oid: number }>('SELECT oid FROM pg_largeobject_metadata');
-    const own = new Set(rows.map(({ oid }) => oid));
+    const own = new Set(await listLargeObjects(this.#parts.target.client));
     this.#add([...wanted].filter((oid) => !own.has(oid)));
     this.#deleted = [...own].filter((oid) => !wanted.has(oid));
     return [...wanted].filter((oid) => !this.#changed.has(oid));

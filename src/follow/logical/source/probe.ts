@@ -5,6 +5,7 @@ import { excludesAnything, type FollowSpec } from '../../../api/follow/follower.
 import { StrataError } from '../../../base/errors.ts';
 import { formatDuration } from '../../../base/format.ts';
 import { type Named, SCHEMA_VERSION, STORAGE } from '../../../pg-tools/schema/catalog.ts';
+import { LARGE_OBJECT_CLASS } from '../../../postgres/catalog/large-objects.ts';
 import { formatLsn, type Lsn, parseLsn } from '../../../postgres/lsn.ts';
 import { guardAs } from '../../source/guard.ts';
 import { NAME_THE_STANDBYS, synchronousStandbyProblem } from '../../source/synchronous-standbys.ts';
@@ -17,7 +18,7 @@ export type Scope = Pick<FollowSpec, 'name' | 'exclusions'>;
 
 /** For each relation's OID, a text that changes when its rows may have changed in a way that logical decoding omits. */
 export type Activity = Readonly<Record<number, string>>;
-export const LARGE_OBJECTS = 2613;
+export const LARGE_OBJECTS = LARGE_OBJECT_CLASS;
 
 /** A table and the version of its schema. See `SCHEMA_VERSION`. */
 export interface Place {
