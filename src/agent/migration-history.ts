@@ -7,32 +7,26 @@
 import { type Client, escapeIdentifier } from 'pg';
 import { actAs } from '../merge/core/user-privileges.ts';
 import { recordsMigrations, toolTableOf } from '../merge/rows/migration-tools.ts';
+import { pick, read, type RowOf } from '../postgres/catalog/query.ts';
+import { COLUMN, columns, RELATION, relations } from '../postgres/catalog/relations.ts';
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
 import { quoteName } from '../postgres/sql-text.ts';
 
 /** Prisma stores the error of a failed migration in this column. An error can quote rows, so it is not copied. */
 const ERROR_COLUMN = 'logs';
 
-interface Candidate {
-  readonly schema: string;
-  readonly name: string;
-  readonly columns: readonly { readonly name: string }[];
-  readonly key: readonly string[];
-}
-
-/** Selects the tables with a primary key whose types are all built in, so that reading them runs no user code. */
-const CANDIDATES = `SELECT nspname AS schema, relname AS name,
-    json_agg(json_build_object('name', attname) ORDER BY attnum) AS columns,
-    array_agg(attname::text) FILTER (WHERE attnum = ANY (conkey)) AS key
-  FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
-    JOIN pg_constraint ON conrelid = c.oid AND contype = 'p'
-    JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 AND NOT attisdropped
-  WHERE c.oid >= ${FIRST_NORMAL_OID} AND relkind = 'r' AND relpersistence = 'p'
-  GROUP BY nspname, relname HAVING bool_and(atttypid < ${FIRST_NORMAL_OID} AND attgenerated = '')`;
+/** Selects the tables whose types are all built in, so that reading them runs no user code. */
+const CANDIDATES = relations(
+  { ...pick(RELATION, 'schema', 'name'), columns: columns(pick(COLUMN, 'name')).all, key: RELATION.primaryKey },
+  {
+    where: `NOT ${RELATION.isBuiltIn} AND c.relkind = 'r' AND ${RELATION.isLogged}
+      AND NOT ${columns(COLUMN.name, { where: `a.atttypid >= ${FIRST_NORMAL_OID} OR ${COLUMN.isGenerated}` }).exists}`,
+  },
+);
 
 /** `from` and `to` are superuser sessions. The rows are written with the privileges of `role`, and fire no triggers. */
 export async function copyMigrationHistory(from: Client, to: Client, role: string): Promise<void> {
-  for (const candidate of (await from.query<Candidate>(CANDIDATES)).rows.filter(isHistory)) {
+  for (const candidate of (await read(from, CANDIDATES)).filter(isHistory)) {
     const table = quoteName(candidate.schema, candidate.name);
     const key = candidate.key[0]!;
     const { rows } = await from.query<{ history: string | null }>(
@@ -58,7 +52,7 @@ export async function copyMigrationHistory(from: Client, to: Client, role: strin
   }
 }
 
-function isHistory(table: Candidate): boolean {
+function isHistory(table: RowOf<typeof CANDIDATES>): boolean {
   const tool = toolTableOf(table);
   if (tool === undefined || !recordsMigrations(tool)) return false;
   // Later versions of Drizzle add a column with the migration's name to their history table.

@@ -481,6 +481,11 @@ const MERGED: Readonly<Record<string, MergedCase>> = {
     sees: 'SELECT a::text FROM t WHERE id = 2',
     then: '{"(3,4,5)"}',
   },
+  'a new column of type box gives its whole default to the old rows': {
+    theirs: "ALTER TABLE t ADD area box DEFAULT '(1,1),(0,0)'",
+    sees: 'SELECT area::text FROM t WHERE id = 1',
+    then: '(1,1),(0,0)',
+  },
   'new columns keep their order even if one of them needs a new type': {
     theirs: `CREATE TYPE kind AS ENUM ('k'); ALTER TABLE t ADD z kind DEFAULT 'k', ADD y int DEFAULT 7;
       CREATE TABLE fresh (z kind, y int); INSERT INTO fresh VALUES ('k', 7)`,

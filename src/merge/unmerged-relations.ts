@@ -3,6 +3,8 @@
  * listed.
  */
 import type { Client } from 'pg';
+import { not } from '../postgres/catalog/query.ts';
+import { COLUMN, columns } from '../postgres/catalog/relations.ts';
 import { inScope } from './core/scope.ts';
 
 /**
@@ -21,8 +23,7 @@ const LEFT_OUT = `SELECT format('%I.%I: %s', nspname, relname, CASE
           AND t.relpersistence = 'u' OFFSET 0))
     UNION ALL SELECT relnamespace, relname, relkind, relpersistence FROM pg_class c
       WHERE relkind = 'r' AND relpersistence = 'p' AND c.oid >= 16384 AND CASE
-        WHEN EXISTS (
-          SELECT FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '')
+        WHEN ${columns(COLUMN.name, { where: not(COLUMN.isGenerated) }).exists}
         THEN false ELSE pg_relation_size(c.oid) > 0 END
   ) AS left_out JOIN pg_namespace n ON n.oid = relnamespace ORDER BY 1`;
 

@@ -6,7 +6,8 @@ import { StrataError } from '../../base/errors.ts';
 import { ADMIN_DATABASE, type AdminAddress } from '../../compute/admin/admin.ts';
 import { IS_USERS, readCells, readNamed, type Table } from '../../merge/core/tables.ts';
 import { boundedText } from '../../merge/core/wide-rows.ts';
-import { bareTypeOf } from '../../postgres/catalog/relations.ts';
+import { pick } from '../../postgres/catalog/query.ts';
+import { COLUMN, columns, readRelation, RELATION } from '../../postgres/catalog/relations.ts';
 import { ownRows, quoteName, unquoted } from '../../postgres/sql-text.ts';
 import { type KeyColumn, keyedFiles } from './keyed-files.ts';
 import { rejectionOf, withPastSession } from './past-session.ts';
@@ -22,10 +23,10 @@ const TABLES = `SELECT n.nspname AS schema, c.relname AS name, c.relpersistence 
     LATERAL (SELECT c.relname = ANY ($1::text[]) OR n.nspname || '.' || c.relname = ANY ($1::text[])) AS f (is_named)
   WHERE c.relkind IN ('r', 'p') AND (is_named OR c.oid = $2) AND ${IS_USERS} ORDER BY is_named DESC, 1`;
 /** Unlike `Table`, this covers generated columns and a deferrable primary key. */
-const COLUMNS = `SELECT attname AS name, attnum AS number, ${bareTypeOf('atttypid')} AS "bareType",
-    conkey @> ARRAY[attnum] AS "isPrimary"
-  FROM pg_attribute LEFT JOIN pg_constraint ON conrelid = attrelid AND contype = 'p'
-  WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped ORDER BY array_position(conkey, attnum)`;
+const KEY_CANDIDATES = {
+  all: columns(pick(COLUMN, 'name', 'number', 'bareType')).all,
+  primaryKey: RELATION.primaryKey,
+};
 const DATABASE = `SELECT oid, datname AS name FROM pg_database
   WHERE datname = $1 OR oid = $2 ORDER BY datname = $1 DESC LIMIT 1`;
 /** The files of the tables that inherit from a table that is not partitioned. */
@@ -69,9 +70,9 @@ async function findIn(client: Client, lookup: RowLookup): Promise<RowResult> {
   const found = await findTable(client, lookup);
   if (found === undefined) return { kind: 'no-table' };
   const { oid, schema, name } = found;
-  const columns = await keyColumns(client, found, later);
-  if (columns.length === 0 && later !== undefined) return { kind: 'other-key' };
-  if (columns.length === 0) {
+  const key = await keyColumns(client, found, later);
+  if (key.length === 0 && later !== undefined) return { kind: 'other-key' };
+  if (key.length === 0) {
     throw new StrataError(
       'bad-request',
       `table ${schema}.${name} has no primary key and no unique index on NOT NULL columns: ` +
@@ -79,9 +80,9 @@ async function findIn(client: Client, lookup: RowLookup): Promise<RowResult> {
     );
   }
   const database = (await findDatabase(client, later?.database ?? { oid: 0, name: lookup.database }))!;
-  const table = { database, oid, schema, name, key: columns.map(({ name, number }) => ({ name, number })) };
-  const values = parseRowKey(lookup.key, table, lookup.keyNames ?? columns.map(({ name }) => name));
-  const read = (from: string) => readRow(client, found, from, columns, values, lookup.valueLength);
+  const table = { database, oid, schema, name, key: key.map(({ name, number }) => ({ name, number })) };
+  const values = parseRowKey(lookup.key, table, lookup.keyNames ?? key.map(({ name }) => name));
+  const read = (from: string) => readRow(client, found, from, key, values, lookup.valueLength);
   const row = await read(ownRows(found));
   if (row === 'several') return { kind: 'other-key' };
   if (row !== undefined) return { kind: 'row', table, row };
@@ -92,7 +93,7 @@ async function findIn(client: Client, lookup: RowLookup): Promise<RowResult> {
     throw new StrataError('bad-request', `${problem}: specify the child table`);
   }
   if (inherited !== undefined) return { kind: 'row', table, row: inherited };
-  return { kind: 'no-row', table, files: await keyedFiles(client, found, childFiles, columns, values) };
+  return { kind: 'no-row', table, files: await keyedFiles(client, found, childFiles, key, values) };
 }
 
 async function findDatabase(client: Client, { oid, name }: KeyedTable['database']) {
@@ -116,16 +117,13 @@ async function findTable(client: Client, { table, later }: RowLookup): Promise<T
 
 /** Returns no columns if the table has no key, or lacks a column of the later key. That key needs no index yet. */
 async function keyColumns(client: Client, table: Table, later: KeyedTable | undefined): Promise<KeyColumn[]> {
-  const { rows } = await client.query<KeyColumn & { isPrimary: boolean | null }>(COLUMNS, [table.oid]);
-  const named = (name: string) => rows.find((column) => column.name === name);
-  if (later === undefined) {
-    const primary = rows.filter(({ isPrimary }) => isPrimary);
-    return primary.length > 0 ? primary : (table.key ?? []).map((name) => named(name)!);
-  }
-  const columns = later.key.flatMap(
-    ({ name, number }) => named(name) ?? rows.find((each) => table.oid === later.oid && each.number === number) ?? [],
+  const { all, primaryKey } = await readRelation(client, table.oid, KEY_CANDIDATES);
+  const named = (name: string) => all.find((column) => column.name === name);
+  if (later === undefined) return (primaryKey.length > 0 ? primaryKey : (table.key ?? [])).map((name) => named(name)!);
+  const found = later.key.flatMap(
+    ({ name, number }) => named(name) ?? all.find((each) => table.oid === later.oid && each.number === number) ?? [],
   );
-  return columns.length === later.key.length ? columns : [];
+  return found.length === later.key.length ? found : [];
 }
 
 async function readRow(

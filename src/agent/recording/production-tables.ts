@@ -4,24 +4,24 @@ import type { ProductionTables } from '../../api/agent.ts';
 import { isUndersized } from '../../api/v2/rehearsal/worst-lock.ts';
 import { withAdminSession } from '../../compute/admin/admin-sessions.ts';
 import type { Compute } from '../../compute/compute.ts';
+import { not, pick, read } from '../../postgres/catalog/query.ts';
+import { COLUMN, columns, CONSTRAINT, constraints, RELATION, relations } from '../../postgres/catalog/relations.ts';
 import { readRelations } from './recording.ts';
-
-interface Shape extends Pick<ProductionTables[string], 'names' | 'columns'> {
-  readonly oid: number;
-  readonly referenced: readonly number[];
-}
 
 const ESTIMATED_MAX = 20;
 /** ANALYZE then reads 300 pages, and the query of the TOAST table reads as many. */
 const SAMPLING = "SET default_statistics_target = 1; SET statement_timeout = '20s'; SET jit = off";
 const SAMPLED_PAGES = 300;
 
-const SHAPES = `SELECT c.oid::int8::float8 AS oid,
-    ARRAY[(SELECT nspname FROM pg_namespace WHERE oid = relnamespace), relname]::text[] AS names,
-    ARRAY(SELECT attname::text FROM pg_attribute
-      WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '') AS columns,
-    ARRAY(SELECT confrelid::int8::float8 FROM pg_constraint WHERE conrelid = c.oid AND contype = 'f') AS referenced
-  FROM pg_class AS c WHERE c.oid >= 16384 AND relkind IN ('r', 'p', 'm') AND relpersistence = 'p'`;
+const SHAPES = relations(
+  {
+    ...pick(RELATION, 'oid', 'schema'),
+    table: RELATION.name,
+    columns: columns(COLUMN.name, { where: not(COLUMN.isGenerated) }).all,
+    referenced: constraints(CONSTRAINT.target, { where: `k.contype = 'f'`, orderBy: 'k.oid' }).all,
+  },
+  { where: `NOT ${RELATION.isBuiltIn} AND c.relkind IN ('r', 'p', 'm') AND ${RELATION.isLogged}`, orderBy: 'c.oid' },
+);
 
 /** A row takes 28 bytes besides its values. The estimate is NULL if a column has no statistics. */
 const LIVE_ROWS = `SELECT nullif(reltoastrelid, 0)::regclass::text AS toast,
@@ -37,21 +37,21 @@ export async function readProductionTables(
   database: string,
   rehearsed: Readonly<Record<string, number>>,
 ): Promise<ProductionTables> {
-  const relations = await readRelations(compute, database);
+  const sizes = await readRelations(compute, database);
   return withAdminSession(compute.adminAddress, database, async (client) => {
-    const { rows } = await client.query<Shape>(SHAPES);
+    const shapes = await read(client, SHAPES);
     await client.query(SAMPLING);
     const tables: Record<string, ProductionTables[string]> = {};
     let estimates = 0;
-    for (const { oid, names, columns, referenced } of rows) {
-      if (relations[oid] === undefined) continue;
-      const [{ name, bytes }, here = 0] = [relations[oid], rehearsed[relations[oid].name]];
+    for (const { oid, referenced, ...shape } of shapes) {
+      if (sizes[oid] === undefined) continue;
+      const [{ name, bytes }, here = 0] = [sizes[oid], rehearsed[sizes[oid].name]];
       const isNeeded = here > 0 && isUndersized(here, bytes) && estimates++ < ESTIMATED_MAX;
       // Without an estimate, the size of the files counts, which is the safe side.
       const live = isNeeded ? await estimateLiveBytes(client, oid, name).catch(() => undefined) : undefined;
-      const references = referenced.map((each) => relations[each]?.name ?? '');
+      const references = referenced.map((each) => sizes[each]?.name ?? '');
       const liveBytes = live === undefined ? {} : { liveBytes: Math.min(bytes, Math.round(live)) };
-      tables[name] = { names, columns, references, bytes, ...liveBytes };
+      tables[name] = { names: [shape.schema, shape.table], columns: shape.columns, references, bytes, ...liveBytes };
     }
     return tables;
   });

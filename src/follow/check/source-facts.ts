@@ -1,6 +1,8 @@
 /** Reads what the check needs to know about a source. It writes nothing. */
 import { type Client, DatabaseError } from 'pg';
 import { excludesAnything, type FollowExclusions, type SourceConnection } from '../../api/follow/follower.ts';
+import { HAS_KEY } from '../../pg-tools/schema/catalog.ts';
+import { INDEX, indexes } from '../../postgres/catalog/relations.ts';
 import { parseLsn } from '../../postgres/lsn.ts';
 import { arrayLiteral } from '../../postgres/sql-text.ts';
 import { dependentsQuery, withScope } from '../logical/source/scope.ts';
@@ -88,8 +90,7 @@ const TABLES = `
     relkind = 'p' AS "isPartitioned", relrowsecurity AS "hasPolicies",
     has_schema_privilege(n.oid, 'USAGE') AND has_table_privilege(c.oid, 'SELECT') AS "isReadable",
     row_security_active(c.oid) AS "hasRowSecurity", relpersistence = 'u' AS "isUnlogged",
-    relreplident = 'f' OR EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisvalid AND indimmediate
-      AND CASE relreplident WHEN 'd' THEN indisprimary WHEN 'i' THEN indisreplident END) AS "hasIdentity",
+    relreplident = 'f' OR ${indexes(INDEX.name, { where: INDEX.isReplicaIdentity }).exists} AS "hasIdentity",
     relowner::regrole::text AS owner
   FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
   WHERE relkind IN ('r', 'p') AND ${IS_USER_SCHEMA}
@@ -196,11 +197,7 @@ export function readWholeRelations(source: SourceConnection, exclusions: FollowE
     FROM followed AS c, LATERAL (SELECT CASE
       WHEN relkind = 'm' AND EXISTS (SELECT FROM pg_index WHERE indrelid = c.oid AND indisunique) THEN 'view'
       WHEN relkind <> 'r' OR relpersistence <> 'p' THEN NULL
-      WHEN NOT EXISTS (SELECT FROM pg_index
-        WHERE indrelid = c.oid AND indisvalid AND indimmediate
-          AND CASE relreplident WHEN 'i' THEN indisreplident WHEN 'n' THEN false ELSE indisprimary END
-          AND NOT EXISTS (SELECT FROM pg_attribute
-            WHERE attrelid = c.oid AND attnum = ANY (indkey) AND attgenerated <> '')) THEN 'table'
+      WHEN NOT ${HAS_KEY} THEN 'table'
       WHEN EXISTS (SELECT FROM pg_class
         WHERE relname = c.relname AND oid <> c.oid AND relkind IN ('r', 'm') AND relpersistence = 'p') THEN 'namesake'
       WHEN EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attacl IS NOT NULL) THEN 'granted'

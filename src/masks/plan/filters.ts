@@ -6,22 +6,22 @@ import type { Client } from 'pg';
 import type { AppliedFilter, ReviewedTable } from '../../api/masker/masker.ts';
 import type { RowFilter } from '../../api/masks/rules.ts';
 import type { MaskProblem } from '../../api/v2/masks/masks.ts';
+import { read, sql } from '../../postgres/catalog/query.ts';
+import { allForeignKeys, COLUMN, CONSTRAINT, constraintColumns, RELATION } from '../../postgres/catalog/relations.ts';
 import { keyOf, nameOf, type Relation } from './catalog.ts';
 import { analyzeCondition } from './conditions.ts';
 import { type DatabasePlan, problemOf, type TablePlan } from './mask-plan.ts';
 import { isSameTable } from './origins.ts';
 
-interface ForeignKey {
-  readonly name: string;
-  readonly from: number;
-  readonly columns: readonly string[];
-  readonly isMatchFull: boolean;
-}
-
-const FOREIGN_KEYS = `SELECT conname AS name, conrelid AS "from", confmatchtype = 'f' AS "isMatchFull",
-    ARRAY(SELECT attname::text FROM pg_catalog.pg_attribute WHERE attrelid = conrelid AND attnum = ANY (conkey))
-      AS columns
-  FROM pg_catalog.pg_constraint WHERE contype = 'f' AND conparentid = 0 AND confrelid = ANY ($1) ORDER BY conname`;
+const FOREIGN_KEYS = allForeignKeys(
+  {
+    name: CONSTRAINT.name,
+    columns: constraintColumns(COLUMN.name, { orderBy: COLUMN.number }).all,
+    from: RELATION.oid,
+    isMatchFull: sql<boolean>(`k.confmatchtype = 'f'`),
+  },
+  { where: 'k.confrelid = ANY ($1)', orderBy: CONSTRAINT.name },
+);
 const DESCENDANTS = `WITH RECURSIVE tree (oid) AS (SELECT $1::pg_catalog.oid
   UNION SELECT inhrelid FROM pg_catalog.pg_inherits, tree WHERE inhparent = tree.oid) TABLE tree`;
 /** Matches the calls that return the current time, and the tokens in which such a text is not a call. */
@@ -101,7 +101,7 @@ function atTime(condition: string, atMs: number): string {
 
 /** Reports the foreign keys that can reference a row which the filter leaves out, now or after a later refresh. */
 async function brokenKeys(source: Client, plan: DatabasePlan, { table }: TablePlan): Promise<MaskProblem[]> {
-  const { rows } = await source.query<ForeignKey>(FOREIGN_KEYS, [table.tree.map(({ oid }) => oid)]);
+  const rows = await read(source, FOREIGN_KEYS, [table.tree.map(({ oid }) => oid)]);
   return rows.flatMap(({ name, from, columns, isMatchFull }) => {
     const other = plan.tables.find((each) => each.table.tree.some(({ oid }) => oid === from));
     if (other === undefined || other.isEmpty) return [];

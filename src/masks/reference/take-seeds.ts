@@ -11,6 +11,8 @@ import {
 import type { Cells } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { UserPrivileges } from '../../merge/core/user-privileges.ts';
+import { read, type RowOf } from '../../postgres/catalog/query.ts';
+import { INDEX, indexes, RELATION, relations } from '../../postgres/catalog/relations.ts';
 import { Sessions } from '../core/sessions.ts';
 import type { Cluster } from '../mask-cluster.ts';
 import { type Column, keyOf, nameOf, readTables, type Table } from '../plan/catalog.ts';
@@ -39,17 +41,16 @@ export const SEED_CELLS_MAX = 200_000;
 const NO_VALUE = '\0';
 
 /** Selects the columns of each unique index that covers all rows. It includes those that an expression uses. */
-const KEYS = `SELECT indrelid AS "table", indexprs IS NOT NULL AS "hasExpression",
-    ARRAY(SELECT attname::text FROM pg_attribute WHERE attrelid = indrelid AND attnum > 0 AND (
-      attnum = ANY (indkey[:indnkeyatts - 1]) OR (indexprs IS NOT NULL AND attnum IN (SELECT refobjsubid FROM pg_depend
-        WHERE classid = 'pg_class'::regclass AND objid = indexrelid AND refobjid = indrelid))) ORDER BY 1) AS columns
-  FROM pg_index WHERE indisunique AND indisvalid AND indpred IS NULL AND indrelid = ANY ($1) ORDER BY 3`;
+const KEYS = indexes(
+  { table: RELATION.oid, hasExpression: INDEX.hasExpression, columns: INDEX.usedColumns },
+  {
+    where: `${INDEX.isUnique} AND ${INDEX.isValid} AND NOT ${INDEX.isPartial}`,
+    orderBy: `${INDEX.usedColumns}::text[]`,
+  },
+);
+const KEYS_OF_TABLES = relations(KEYS.all, { where: 'c.oid = ANY ($1::oid[])' });
 
-interface UniqueIndex {
-  readonly table: number;
-  readonly hasExpression: boolean;
-  readonly columns: readonly string[];
-}
+type UniqueIndex = RowOf<typeof KEYS>;
 
 const KINDS: readonly (readonly [RegExp, SeedColumn['kind']])[] = [
   [/^(?:int[248]|uuid)$/, 'id'],
@@ -80,7 +81,7 @@ export async function takeSeeds(
 }
 
 async function readSeeds(client: Client, tables: readonly Table[], salt: string, room: { cellCount: number }) {
-  const indexes = (await client.query<UniqueIndex>(KEYS, [tables.map(({ oid }) => oid)])).rows;
+  const unique = (await read(client, KEYS_OF_TABLES, [tables.map(({ oid }) => oid)])).flat();
   const digest = digestWith(salt);
   const vocabulary = new Vocabulary(tables);
   const seeded: SeedTable[] = [];
@@ -94,7 +95,7 @@ async function readSeeds(client: Client, tables: readonly Table[], salt: string,
     }
     if (values.length === 0) continue;
     room.cellCount -= values.length * table.columns.length;
-    const own = indexes.filter((index) => index.table === table.oid && index.columns.length > 0);
+    const own = unique.filter((index) => index.table === table.oid && index.columns.length > 0);
     const columns = table.columns.map((column) => seedColumn(column, own, tables));
     const keys = [...own.map((index) => index.columns), ...settingKeys(columns, own)];
     const described = { schema: table.schema, name: table.name, columns, keys };

@@ -2,6 +2,16 @@
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
 import { runRaw } from '../../pg-tools/raw-query.ts';
+import { pick, sql } from '../../postgres/catalog/query.ts';
+import {
+  COLUMN,
+  columns,
+  INDEX,
+  INDEX_COLUMN,
+  indexColumns,
+  indexes,
+  readRelation,
+} from '../../postgres/catalog/relations.ts';
 import { arrayText, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { RejectedWrite } from '../core/rejected-write.ts';
 import { FORMATS, isRejection, type Target } from '../core/sessions.ts';
@@ -36,18 +46,20 @@ const SCANS_MAX = 3;
 const BITMAP_SCAN = ['enable_seqscan', 'enable_indexscan'];
 const INDEX_LOOKUPS = ['enable_seqscan', 'enable_hashjoin', 'enable_mergejoin'];
 
-/** Selects the B-tree indexes on plain NOT NULL columns, with the equality operator of each column. Best first. */
-const LOOKUP = `SELECT indisunique AND indimmediate AS "isUnique", json_agg(json_build_object('name', attname,
-    'equals', format('OPERATOR(%s.%s)', oprnamespace::regnamespace, oprname)) ORDER BY position) AS columns
-  FROM pg_index, generate_series(0, indnkeyatts - 1) AS position, pg_attribute, pg_opclass AS class, pg_amop,
-    pg_operator AS operator, pg_am AS method
-  WHERE indrelid = $1::regclass AND indisvalid AND indpred IS NULL
-    AND attrelid = indrelid AND attnum = indkey[position] AND attnotnull AND attgenerated = ''
-    AND class.oid = indclass[position] AND method.oid = opcmethod AND amname = 'btree'
-    AND amopfamily = opcfamily AND amoplefttype = opcintype AND amoprighttype = opcintype AND amopstrategy = 3
-    AND operator.oid = amopopr
-  GROUP BY indexrelid, indisunique, indimmediate, indnkeyatts HAVING count(*) = indnkeyatts
-  ORDER BY 1 DESC, indexrelid LIMIT 1`;
+const IS_UNIQUE = sql<boolean>(`${INDEX.isUnique} AND NOT ${INDEX.isDeferrable}`);
+const KEY_COLUMNS = indexColumns(
+  { name: COLUMN.name, equals: sql<string>(INDEX_COLUMN.equals) },
+  { where: `${COLUMN.isNotNull} AND NOT ${COLUMN.isGenerated} AND ${INDEX_COLUMN.equals} IS NOT NULL` },
+).all;
+/** The best B-tree index on plain NOT NULL columns, with the equality operator of each column. */
+const LOOKUP = indexes(
+  { isUnique: IS_UNIQUE, columns: KEY_COLUMNS },
+  {
+    where: `${INDEX.isValid} AND NOT ${INDEX.isPartial} AND json_array_length(${KEY_COLUMNS}) = i.indnkeyatts`,
+    orderBy: `${IS_UNIQUE} DESC, i.indexrelid`,
+  },
+).first;
+const MISSING_VALUES = columns(pick(COLUMN, 'name', 'missing')).all;
 
 /** Selects the triggers and rules that fire even with `session_replication_role = replica`. */
 const FIRING = `SELECT format('ALTER TABLE ONLY %s DISABLE %s %I', relation::regclass, kind, name) AS disable,
@@ -130,13 +142,12 @@ export function insertRows(
  * Postgres stores that value once per column and table, in `attmissingval`.
  */
 export async function hasNewValues(target: Target, source: Client, work: RowWork, secret: string): Promise<boolean> {
-  const text = `SELECT array_to_string(attmissingval, '') AS value FROM pg_attribute
-    WHERE attrelid = $1::regclass AND attname = $2`;
   for (const each of work.newColumns) {
     for (const { schema, name } of work.parts) {
       const valueIn = async (client: Client): Promise<string | null> =>
-        (await client.query<{ value: string | null }>(text, [quoteName(schema, name), each.column.name])).rows[0]!
-          .value;
+        (await readRelation(client, quoteName(schema, name), MISSING_VALUES)).find(
+          (column) => column.name === each.column.name,
+        )!.missing;
       const [theirs, ours] = await Promise.all([source, await target.as('schema')].map(valueIn));
       if (ours !== (theirs === null ? null : maskedValue(each, theirs!, secret))) return false;
     }
@@ -166,7 +177,7 @@ async function writing<T>(
   try {
     const client = await target.as('schema');
     const firing = (await client.query<{ disable: string; enable: string }>(FIRING, [name])).rows;
-    const [lookup = { isUnique: false, columns: [] }] = (await client.query<Lookup>(LOOKUP, [name])).rows;
+    const lookup = (await readRelation(client, name, LOOKUP)) ?? { isUnique: false, columns: [] };
     for (const { disable } of firing) await client.query(disable);
     const result = await write(await target.as('rows'), lookup);
     await target.as('schema');

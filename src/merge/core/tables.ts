@@ -161,7 +161,7 @@ const TABLE = {
   references: REFERENCES.all,
   columns: COLUMNS.all,
   keys: KEYS.all,
-  parts: related(RELATION.tree, PART, { where: `c.relkind = 'r'` }).all,
+  parts: related(RELATION.tree, PART, { where: `c.relkind = 'r'`, orderBy: 'c.oid' }).all,
   extension: sql<Table['extension']>(EXTENSION),
   isReferenced: sql<boolean>(IS_REFERENCED),
   has_foreign_parts: sql<boolean>(

@@ -4,7 +4,17 @@
  */
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
-import { bareTypeOf } from '../../postgres/catalog/relations.ts';
+import { pick, type Query, read, sql } from '../../postgres/catalog/query.ts';
+import {
+  allForeignKeys,
+  COLUMN,
+  CONSTRAINT,
+  constraintColumns,
+  referencedColumns,
+  RELATION,
+  relationAt,
+  rootOf,
+} from '../../postgres/catalog/relations.ts';
 import { equalityOf, operatorNamed } from '../../postgres/operators.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { hasKeyIn, isTrueOfAny, keyColumns, OWN_EQUALS } from '../core/by-keys.ts';
@@ -98,21 +108,10 @@ const SHOWN_ROW = `CASE WHEN length(to_json(c)::text) <= 100000 THEN to_json(c) 
     CASE WHEN length(value::text) > 1000 THEN to_json(left(value #>> '{}', 1000) || '...') ELSE value END)
   FROM json_each(to_json(c))) END`;
 
-const names = (relation: string, numbers: string): string =>
-  `(SELECT json_agg(a.attname ORDER BY k.place) FROM unnest(${numbers}) WITH ORDINALITY AS k (number, place)
-    JOIN pg_attribute a ON a.attrelid = ${relation} AND a.attnum = k.number)`;
-
-const types = (relation: string, numbers: string): string =>
-  `(SELECT json_agg(${bareTypeOf('a.atttypid')} ORDER BY k.place)
-    FROM unnest(${numbers}) WITH ORDINALITY AS k (number, place)
-    JOIN pg_attribute a ON a.attrelid = ${relation} AND a.attnum = k.number)`;
-
-const rootOf = (oid: string): string => `COALESCE(pg_partition_root(${oid}), ${oid})::oid`;
-
-const relation = (oid: string): string =>
-  `(SELECT json_build_object(
-      'root', ${rootOf('r.oid')}::int8, 'schema', nspname, 'name', relname, 'isPartitioned', relkind = 'p')
-    FROM pg_class r JOIN pg_namespace s ON s.oid = relnamespace WHERE r.oid = ${oid})`;
+const WITH_ROOT = {
+  root: sql<number>(`${rootOf('c.oid')}::int8`),
+  ...pick(RELATION, 'schema', 'name', 'isPartitioned'),
+};
 
 /**
  * Selects the constraints on the given tables and their partitions. It uses pg_depend, which has a suitable index. The
@@ -122,19 +121,23 @@ const constraintsOn = (oids: string): string => `ARRAY(SELECT objid FROM pg_depe
   WHERE refclassid = 'pg_class'::regclass AND classid = 'pg_constraint'::regclass
     AND refobjid = ANY (${oids} || ARRAY(SELECT relid::oid FROM unnest(${oids}) AS root, pg_partition_tree(root))))`;
 
-const foreignKeys = (oids: string): string => `
-  SELECT json_build_object('name', f.conname, 'child', ${relation('f.conrelid')}, 'parent', ${relation('f.confrelid')},
-    'columns', ${names('f.conrelid', 'f.conkey')}, 'references', ${names('f.confrelid', 'f.confkey')},
-    'types', ${types('f.conrelid', 'f.conkey')}, 'referencedTypes', ${types('f.confrelid', 'f.confkey')},
-    'operators', (SELECT json_agg(format('OPERATOR(%I.%s)', nspname, oprname) ORDER BY place)
-      FROM unnest(f.conpfeqop) WITH ORDINALITY AS k (number, place)
-        JOIN pg_operator o ON o.oid = number
-        JOIN pg_namespace n ON n.oid = oprnamespace),
-    'isValid', f.convalidated, 'isPeriod', COALESCE((to_json(f) ->> 'conperiod')::bool, false))::text
-  FROM pg_constraint f
-  WHERE f.contype = 'f' AND f.conparentid = 0 AND COALESCE((to_json(f) ->> 'conenforced')::bool, true)
-    AND f.oid = ANY (${constraintsOn(oids)})
-  ORDER BY f.conname`;
+const FOREIGN_KEY = {
+  ...pick(CONSTRAINT, 'name', 'columns', 'isValid'),
+  child: relationAt('k.conrelid', WITH_ROOT),
+  parent: relationAt('k.confrelid', WITH_ROOT),
+  references: CONSTRAINT.targetColumns,
+  types: constraintColumns(COLUMN.bareType).all,
+  referencedTypes: referencedColumns(COLUMN.bareType).all,
+  operators: sql<string[]>(`ARRAY(SELECT ${operatorNamed('number')}
+    FROM unnest(k.conpfeqop) WITH ORDINALITY AS operators (number, place) ORDER BY place)`),
+  isPeriod: sql<boolean>(`COALESCE((to_json(k) ->> 'conperiod')::bool, false)`),
+};
+
+const foreignKeys = (oids: string): Query<ForeignKey> =>
+  allForeignKeys(FOREIGN_KEY, {
+    where: `COALESCE((to_json(k) ->> 'conenforced')::bool, true) AND k.oid = ANY (${constraintsOn(oids)})`,
+    orderBy: 'k.conname',
+  });
 
 /**
  * Selects the deferrable unique and exclusion constraints, with their operators. Postgres stores no operators for a
@@ -144,7 +147,7 @@ const deferrable = (oids: string): string => `
   SELECT json_build_object(
     'name', conname,
     'kind', CASE WHEN conexclop IS NULL THEN 'unique' ELSE 'exclusion' END,
-    'table', ${relation('conrelid')},
+    'table', ${relationAt('conrelid', WITH_ROOT)},
     'values', json_agg(pg_get_indexdef(indexrelid, place, true) ORDER BY place),
     'operators', json_agg(
       ${operatorNamed(`COALESCE(conexclop[place], ${equalityOf('indclass[place - 1]')})`)}
@@ -176,7 +179,7 @@ export async function findViolations(
       );
   };
   const exclusions = await readJson<Exclusion>(client, deferrable(oids));
-  for (const key of await readJson<ForeignKey>(client, foreignKeys(oids))) {
+  for (const key of await read(client, foreignKeys(oids))) {
     const [child, parent] = [key.child, key.parent].map(({ root }) => byOid.get(root));
     tell(key.name, await findOrphans(client, role, key, child, parent));
   }

@@ -4,6 +4,8 @@
  * in the source.
  */
 import type { Cells, MergeRule, RowChange } from '../../api/row-comparison.ts';
+import { pick } from '../../postgres/catalog/query.ts';
+import { CONSTRAINT, constraints, readRelation } from '../../postgres/catalog/relations.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
 import { type ConflictMessage, verbatimMessage } from '../core/conflict-messages.ts';
@@ -33,8 +35,7 @@ type Write = Exclude<Change, { kind: 'delete' }>;
 
 /** Matches a number that is a whole field of a composite value, or a whole value of an hstore. */
 const NUMBER_FIELD = /(?<=[(,{]|=>\\*")-?\d+(?:\.\d+)?(?=[),}]|\\*")/g;
-const REFERENCING = `SELECT attname FROM pg_constraint
-  JOIN pg_attribute ON attrelid = conrelid AND attnum = ANY (conkey) WHERE conrelid = $1 AND contype = 'f'`;
+const FOREIGN_KEYS = constraints(pick(CONSTRAINT, 'columns'), { where: `k.contype = 'f'` }).all;
 
 const ONCE = "or the table's once rule if they are one change";
 const NUMBER = verbatimMessage(
@@ -62,7 +63,7 @@ export class EqualChanges {
   readonly #columns: ComparedColumns;
   readonly #options: Options;
   /** The columns of foreign keys, whose numbers are no quantities, and the message for a key from a sequence. */
-  #facts: { readonly referencing: readonly (string | null)[]; readonly ofKey: ConflictMessage | undefined } | undefined;
+  #facts: { readonly referencing: readonly string[]; readonly ofKey: ConflictMessage | undefined } | undefined;
 
   constructor(sides: MergedSides, pair: TablePair, keyed: KeyedTable, columns: ComparedColumns, options: Options) {
     this.#sides = sides;
@@ -143,7 +144,7 @@ export class EqualChanges {
       if ((await sequenceOf(this.#sides.ours, table, column)) !== undefined) ofKey = GENERATED_KEY;
       else if (await mayUseSequence(this.#sides.ours, table, column)) ofKey ??= DERIVED_KEY;
     }
-    const referencing = (await readCells(this.#sides.ours, REFERENCING, [table.oid])).flat();
+    const referencing = (await readRelation(this.#sides.ours, table.oid, FOREIGN_KEYS)).flatMap((each) => each.columns);
     return (this.#facts = { referencing, ofKey });
   }
 

@@ -12,12 +12,22 @@
 import type { Client } from 'pg';
 import type { EarlierTable, MergeSide, Renumbered, RowChange } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
+import { pick, read } from '../../postgres/catalog/query.ts';
+import {
+  allForeignKeys,
+  COLUMN,
+  CONSTRAINT,
+  constraintColumns,
+  RELATION,
+  relationAt,
+  rootOf,
+} from '../../postgres/catalog/relations.ts';
 import { literal, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
 import { sequenceOf } from '../core/key-sequence.ts';
 import { columnKey } from '../schema/merge-schema.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
-import { type Column, readCells, readJson, type Table } from '../core/tables.ts';
+import { type Column, readCells, type Table } from '../core/tables.ts';
 import type { MergeRole } from '../core/user-privileges.ts';
 
 /** Maps a row's ID in one branch to the ID that it was given in the other. */
@@ -37,14 +47,13 @@ interface Reference {
   readonly to: ColumnName;
 }
 
-const columnOf = (table: string, number: string): string =>
-  `(SELECT json_build_object('schema', nspname, 'table', relname, 'name', attname, 'isGenerated', attgenerated <> '')
-    FROM pg_attribute, pg_class root JOIN pg_namespace n ON n.oid = relnamespace
-    WHERE attrelid = ${table} AND attnum = ${number} AND root.oid = COALESCE(pg_partition_root(${table}), ${table}))`;
-const REFERENCES = `SELECT json_build_object(
-    'from', ${columnOf('conrelid', 'child')},
-    'to', ${columnOf('confrelid', 'parent')})::text
-  FROM pg_constraint, unnest(conkey, confkey) AS k (child, parent) WHERE contype = 'f' AND conparentid = 0`;
+const ROOT = { schema: RELATION.schema, table: RELATION.name };
+const FOREIGN_KEYS = allForeignKeys({
+  child: relationAt(rootOf('k.conrelid'), ROOT),
+  parent: relationAt(rootOf('k.confrelid'), ROOT),
+  columns: constraintColumns(pick(COLUMN, 'name', 'isGenerated')).all,
+  targetColumns: CONSTRAINT.targetColumns,
+});
 
 const BATCH = 5000;
 /**
@@ -61,7 +70,7 @@ export class Numbering {
   static async of(keys: readonly RenumberedTable[], clients: readonly Client[]): Promise<Numbering> {
     const numbering = new Numbering();
     if (keys.length === 0) return numbering;
-    const references = (await Promise.all(clients.map((client) => readJson<Reference>(client, REFERENCES)))).flat();
+    const references = (await Promise.all(clients.map(readReferences))).flat();
     for (const [{ schema, name: table }, { name }, ids] of keys) {
       numbering.#follow({ schema, table, name }, ids, references);
     }
@@ -228,4 +237,10 @@ export async function sumOfRenumbered(
   const text = `SELECT COALESCE(sum(hashtextextended(${row}, 0)), 0)::text AS sum
     FROM ${ownRows(table)} WHERE ${has.join(' OR ')}`;
   return (await client.query<{ sum: string }>(text)).rows[0]!.sum;
+}
+
+async function readReferences(client: Client): Promise<Reference[]> {
+  return (await read(client, FOREIGN_KEYS)).flatMap(({ child, parent, columns, targetColumns }) =>
+    columns.map((column, at) => ({ from: { ...child, ...column }, to: { ...parent, name: targetColumns[at]! } })),
+  );
 }

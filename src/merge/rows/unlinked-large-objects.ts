@@ -3,30 +3,30 @@
  * Like vacuumlo, this module treats every value of an `oid` or `lo` column as one.
  */
 import type { Client } from 'pg';
+import { pick, read } from '../../postgres/catalog/query.ts';
+import { COLUMN, columns, RELATION, relations } from '../../postgres/catalog/relations.ts';
 import { listLargeObjects } from '../../postgres/catalog/large-objects.ts';
 import { arrayLiteral, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import type { Doubt } from '../core/conflicts.ts';
 import type { MergedSides } from '../core/open-merge.ts';
-import { readCells, readJson } from '../core/tables.ts';
+import { readCells, type Table } from '../core/tables.ts';
 import type { MergeRole } from '../core/user-privileges.ts';
 import type { Oids } from '../diff/large-objects.ts';
 import { writtenRows, type WrittenTable } from './constraints.ts';
 
-interface OidColumn {
-  readonly schema: string;
-  readonly name: string;
-  readonly isPartitioned: boolean;
-  readonly column: string;
-}
+type Named = Pick<Table, 'schema' | 'name' | 'isPartitioned'>;
 
-const OID_COLUMNS = `SELECT json_build_object(
-    'schema', nspname, 'name', relname, 'isPartitioned', relkind = 'p', 'column', attname)::text
-  FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN pg_namespace n ON n.oid = relnamespace
-  WHERE atttypid IN (SELECT oid FROM pg_type WHERE 'oid'::regtype IN (oid, typbasetype))
-    AND attnum > 0 AND attgenerated = ''
-    AND relkind IN ('r', 'p') AND NOT relispartition AND relpersistence = 'p'
-    AND nspname NOT IN ('pg_catalog', 'information_schema')
-  ORDER BY nspname, relname, attnum`;
+const OID_COLUMNS = relations(
+  {
+    ...pick(RELATION, 'schema', 'name', 'isPartitioned'),
+    names: columns(COLUMN.name, { where: `'oid'::regtype IN (t.oid, t.typbasetype) AND NOT ${COLUMN.isGenerated}` })
+      .all,
+  },
+  {
+    where: `${RELATION.isTable} AND NOT ${RELATION.isPartition} AND ${RELATION.isLogged}
+      AND n.nspname NOT IN ('pg_catalog', 'information_schema')`,
+  },
+);
 
 /**
  * Finds rows that reference a large object which one side has unlinked. Call it after the rows are merged
@@ -39,13 +39,13 @@ export async function doubtsOnLostObjects(
   role: MergeRole | undefined,
 ): Promise<Doubt[]> {
   const doubts: Doubt[] = [];
-  const doubt = ({ schema, name }: Pick<OidColumn, 'schema' | 'name'>, column: string, oid: string, side: string) =>
+  const doubt = ({ schema, name }: Named, column: string, oid: string, side: string) =>
     doubts.push({
       ...{ schema, table: name, column },
       problem: `a row references large object ${oid}, which the ${side} branch unlinked`,
       advice: 'update or delete the rows that reference unlinked objects, or resolve with theirs to keep them',
     });
-  const referenced = async (table: Omit<OidColumn, 'column'>, column: string, condition: string) => {
+  const referenced = async (table: Named, column: string, condition: string) => {
     await role?.actAsOwnerOf(table);
     const text = `SELECT DISTINCT ${quoteName(column)} FROM ${ownRows(table)} AS c
       WHERE ${quoteName(column)} IS NOT NULL AND (${condition})`;
@@ -56,13 +56,11 @@ export async function doubtsOnLostObjects(
 
   const unlinked: string[] = [];
   for (const some of changed) unlinked.push(...(await unlinkedIn(theirs, base, some)));
-  for (const each of unlinked.length === 0 ? [] : await readJson<OidColumn>(ours, OID_COLUMNS)) {
-    const [oid] = await referenced(
-      each,
-      each.column,
-      `${quoteName(each.column)} = ANY (${arrayLiteral(unlinked)}::oid[])`,
-    );
-    if (oid !== undefined) doubt(each, each.column, oid, 'source');
+  for (const table of unlinked.length === 0 ? [] : await read(ours, OID_COLUMNS)) {
+    for (const name of table.names) {
+      const [oid] = await referenced(table, name, `${quoteName(name)} = ANY (${arrayLiteral(unlinked)}::oid[])`);
+      if (oid !== undefined) doubt(table, name, oid, 'source');
+    }
   }
   for (const written of tables) {
     for (const { name } of written.table.columns.filter(({ bareType }) => bareType === 'oid')) {

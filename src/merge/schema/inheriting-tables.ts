@@ -3,25 +3,27 @@
  * they already inherit.
  */
 import type { Client } from 'pg';
+import { pick, read, sql } from '../../postgres/catalog/query.ts';
+import { COLUMN, columns, related, RELATION, relations } from '../../postgres/catalog/relations.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 
-interface Redeclared {
-  readonly name: string;
-  /** The column's type, including its collation. */
-  readonly type: string;
-  readonly isNotNull: boolean;
-  readonly default: string | null;
-}
-
-const PARENTS = `SELECT format('%I.%I', nspname, relname) AS name FROM pg_inherits JOIN pg_class c ON c.oid = inhparent
-  JOIN pg_namespace n ON n.oid = relnamespace WHERE inhrelid = to_regclass($1) ORDER BY inhseqno`;
-
-/** Selects the columns that table `$1` inherits from a parent table and also declares itself. */
-const REDECLARED = `SELECT attname AS name, attnotnull AS "isNotNull", pg_get_expr(adbin, adrelid) AS default,
-    format_type(atttypid, atttypmod) || COALESCE(' COLLATE ' || NULLIF(attcollation, 0)::regcollation, '') AS type
-  FROM pg_attribute LEFT JOIN pg_attrdef ON adrelid = attrelid AND adnum = attnum
-  WHERE attrelid = to_regclass($1) AND attislocal AND attinhcount > 0 AND attgenerated = '' AND attidentity = ''
-  ORDER BY attnum`;
+const INHERITANCE = relations(
+  {
+    parents: related(RELATION.parents, RELATION.qualifiedName).all,
+    /** The columns that the table inherits, and also declares itself. */
+    redeclared: columns(
+      {
+        ...pick(COLUMN, 'name', 'isNotNull'),
+        default: COLUMN.expression,
+        type: sql<string>(`${COLUMN.type} || COALESCE(' COLLATE ' || NULLIF(a.attcollation, 0)::regcollation, '')`),
+      },
+      {
+        where: `${COLUMN.isLocal} AND ${COLUMN.isInherited} AND NOT ${COLUMN.isGenerated} AND NOT ${COLUMN.isIdentity}`,
+      },
+    ).all,
+  },
+  { where: 'c.oid = to_regclass($1)' },
+);
 
 /**
  * Corrects the CREATE TABLE … INHERITS statements that pg-delta planned, so that they have all parent tables and the
@@ -32,12 +34,11 @@ export async function inheritingStatements(theirs: Client, planned: readonly str
   for (const sql of planned) {
     const [, head, table] = /^(CREATE (?:UNLOGGED )?TABLE (.+)) \(\) INHERITS /s.exec(sql) ?? [];
     if (head === undefined) continue;
-    const parents = (await theirs.query<{ name: string }>(PARENTS, [table])).rows.map(({ name }) => name);
-    const columns = (await theirs.query<Redeclared>(REDECLARED, [table])).rows;
-    if (parents.length <= 1 && columns.length === 0) continue;
-    const definitions = columns.map(({ name, type }) => `${quoteName(name)} ${type}`);
+    const [{ parents, redeclared } = { parents: [], redeclared: [] }] = await read(theirs, INHERITANCE, [table]);
+    if (parents.length <= 1 && redeclared.length === 0) continue;
+    const definitions = redeclared.map(({ name, type }) => `${quoteName(name)} ${type}`);
     statements.set(sql, `${head} (${definitions.join(', ')}) INHERITS (${parents.join(', ')})`);
-    for (const column of columns) {
+    for (const column of redeclared) {
       const name = quoteName(column.name);
       const start = `ALTER TABLE ${table} ADD COLUMN ${name} `;
       const adding = planned.find((each) => each.startsWith(start));

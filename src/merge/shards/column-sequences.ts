@@ -3,21 +3,14 @@
  * only past the IDs on the home shard, so it would repeat those on the others.
  */
 import type { Client } from 'pg';
+import { pick, read } from '../../postgres/catalog/query.ts';
+import { COLUMN, columns, RELATION, relations } from '../../postgres/catalog/relations.ts';
 import type { Relation } from '../../sharding/schema/catalog.ts';
 import type { ShardedSchema } from '../../sharding/schema/declaration.ts';
-import { readJson } from '../core/tables.ts';
 
-/** Selects each column of the tables with these OIDs, with the sequences of its identity or its default. */
-const selectColumns = (tables: readonly number[]): string => `
-  SELECT json_build_object('table', attrelid::int8, 'number', attnum, 'name', attname, 'sequences', ARRAY(
-    SELECT seqrelid::int8 FROM pg_sequence WHERE seqrelid IN (
-      SELECT objid FROM pg_depend
-      WHERE refclassid = 'pg_class'::regclass AND refobjid = attrelid AND refobjsubid = attnum
-        AND classid = 'pg_class'::regclass AND deptype = 'i'
-      UNION ALL
-      SELECT refobjid FROM pg_attrdef d JOIN pg_depend ON classid = 'pg_attrdef'::regclass AND objid = d.oid
-      WHERE adrelid = attrelid AND adnum = attnum AND refclassid = 'pg_class'::regclass)))::text
-  FROM pg_attribute WHERE attrelid = ANY ('{${tables.join()}}') AND attnum > 0 AND NOT attisdropped`;
+const COLUMNS = relations(columns({ table: RELATION.oid, ...pick(COLUMN, 'number', 'name', 'sequences') }).all, {
+  where: 'c.oid = ANY ($1::oid[])',
+});
 
 interface Column {
   readonly table: number;
@@ -32,10 +25,10 @@ export class ColumnSequences {
   /** The sequences that each column had before the merge, by `idOf()`. */
   readonly #earlier: ReadonlyMap<string, readonly number[]>;
 
-  private constructor(client: Client, before: ShardedSchema, columns: readonly Column[]) {
+  private constructor(client: Client, before: ShardedSchema, earlier: readonly Column[]) {
     this.#client = client;
     this.#before = before;
-    this.#earlier = new Map(columns.map((column) => [idOf(column), column.sequences]));
+    this.#earlier = new Map(earlier.map((column) => [idOf(column), column.sequences]));
   }
 
   /** Call it before the merge changes the schema, which `before` describes. */
@@ -55,9 +48,9 @@ export class ColumnSequences {
   }
 }
 
-function readColumns(client: Client, schema: ShardedSchema): Promise<Column[]> {
+async function readColumns(client: Client, schema: ShardedSchema): Promise<Column[]> {
   const sharded = schema.catalog.relations.filter((table) => schema.classOf(table).kind === 'sharded');
-  return readJson(client, selectColumns(sharded.map(({ oid }) => oid)));
+  return (await read(client, COLUMNS, [sharded.map(({ oid }) => oid)])).flat();
 }
 
 function idOf({ table, number }: Column): string {

@@ -156,6 +156,9 @@ const KEY = indexes(
   { where: IS_STREAMED_KEY },
 );
 
+/** The condition that the table `c` has a `Table.key`. */
+export const HAS_KEY = KEY.exists;
+
 const CONSTRAINTS = constraints(
   {
     ...pick(CONSTRAINT, 'oid', 'name'),
@@ -202,7 +205,7 @@ export function tablesQuery(from: string, major: number): string {
     nameVersion: sql<string>('SELECT xmin::text FROM pg_type WHERE oid = reltype'),
     schemaVersion: sql<string>(SCHEMA_VERSION),
     key: KEY.first,
-    hasIdentity: sql<boolean>(`relreplident = 'f' OR ${KEY.exists}`),
+    hasIdentity: sql<boolean>(`relreplident = 'f' OR ${HAS_KEY}`),
     columnsVersion: sql<string>(columnsVersion('c.oid')),
     columnCount: RELATION.lastNumber,
     columns: columnsIn(major).all,

@@ -20,7 +20,7 @@ export interface Filter {
 export interface Query<Row> {
   /** The SELECT statement, with a column for each field. */
   readonly text: string;
-  /** A SELECT statement that has each row as one JSON value. */
+  /** A SELECT statement that has each row as JSON, in the column `value`. */
   readonly json: string;
   /** The expressions that make the query a field or a condition of another one. */
   readonly all: Sql<Row[]>;
@@ -58,7 +58,8 @@ export function select<S extends Selection>(
   );
   const ordered = `SELECT ${fields.join(',\n')}\n${rows}${orderBy === undefined ? '' : ` ORDER BY ${orderBy}`}`;
   const text = limit === undefined ? ordered : `${ordered} LIMIT ${limit}`;
-  const asJson = (query: string) => `SELECT pg_catalog.to_json(${isValue ? 'value' : 'item'}) FROM (${query}) AS item`;
+  const asJson = (query: string) =>
+    `SELECT pg_catalog.to_json(${isValue ? 'value' : 'item'}) AS value FROM (${query}) AS item`;
   return {
     text,
     json: asJson(text),

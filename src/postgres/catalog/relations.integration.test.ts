@@ -4,6 +4,7 @@ import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
 import { noOlderPostgres } from '../../../test/clients/programs.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
+import { deleteLargeObjects, listLargeObjects } from './large-objects.ts';
 import { pick, read, type Selection } from './query.ts';
 import {
   COLUMN,
@@ -22,6 +23,7 @@ import {
   sequences,
 } from './relations.ts';
 import { RICH_SCHEMA } from './rich-schema.test-data.ts';
+import { readSequenceStates, setSequenceStates } from './sequence-states.ts';
 
 const ODD = `it's "odd"`;
 
@@ -149,6 +151,26 @@ for (const version of [13, 18]) {
           columns: [{ table: await of('plain', RELATION.oid), name: 'n' }],
         },
       ]);
+    });
+
+    test('sequences are read as they were set, with all their digits', async () => {
+      const states = new Map([
+        ['falling', { lastValue: '-9000000000000000001', isCalled: true }],
+        ['public.child_own_seq', { lastValue: '5', isCalled: false }],
+      ]);
+      await setSequenceStates(owner, [...states]);
+      assert.deepEqual(await readSequenceStates(owner, [...states.keys()]), states);
+    });
+
+    test('a deleted large object leaves no contents, comment or dependency on a role', async () => {
+      await owner.query(`CREATE ROLE keeper; SELECT lo_from_bytea(1, 'a'), lo_from_bytea(2, 'b');
+        ALTER LARGE OBJECT 1 OWNER TO keeper; COMMENT ON LARGE OBJECT 1 IS 'first'`);
+      assert.deepEqual(await listLargeObjects(reader, [2, 3]), [2]);
+      await deleteLargeObjects(owner, [1, 3]);
+      assert.deepEqual(await listLargeObjects(reader), [2]);
+      await owner.query('DROP ROLE keeper; SELECT lo_create(1)');
+      const { rows } = await owner.query(`SELECT length(lo_get(1)), obj_description(1, 'pg_largeobject') AS comment`);
+      assert.deepEqual(rows, [{ length: 0, comment: null }]);
     });
 
     test("a query sees its transaction's snapshot, and names and keys need no lock on the table", async () => {

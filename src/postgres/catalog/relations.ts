@@ -11,15 +11,17 @@
  * Catalogs are named without their schema, so that a merge can restrict them (merge/core/scope.ts). A privileged
  * session must therefore set a safe search path. A property locks no user table, unless its comment says so.
  */
+import type { Client } from 'pg';
 import { equalityOf, operatorNamed } from '../operators.ts';
 import { FIRST_NORMAL_OID } from '../relation.ts';
-import { type Filter, select, type Selection, sql } from './query.ts';
+import { type Filter, read, select, type Selected, type Selection, type Sql, sql } from './query.ts';
 
 const DEFAULT_COLLATION = 100;
 const IN_SCHEMA = 'JOIN pg_namespace n ON n.oid = c.relnamespace';
 /** Postgres removes this join from a query that does not use the type. */
 const WITH_TYPE = 'LEFT JOIN pg_type t ON t.oid = a.atttypid';
 const OWN_DEFAULT = 'pg_attrdef d WHERE d.adrelid = a.attrelid AND d.adnum = a.attnum';
+const IS_FOREIGN_KEY = `k.contype = 'f' AND k.conparentid = 0`;
 const BY_NAME = 'n.nspname, c.relname';
 
 interface Source extends Filter {
@@ -32,16 +34,33 @@ export function relations<S extends Selection>(selection: S, { from = 'pg_class'
   return select(selection, `${from} c ${IN_SCHEMA}`, { orderBy: BY_NAME }, filter);
 }
 
+/** Reads one relation, which is given by its OID or its SQL name. Throws if it does not exist. */
+export async function readRelation<S extends Selection>(
+  client: Client,
+  relation: number | string,
+  selection: S,
+): Promise<Selected<S>> {
+  const rows = await read(client, relations(selection, { where: 'c.oid = $1::regclass' }), [relation]);
+  if (rows.length === 0) throw new Error(`relation ${relation} does not exist`);
+  return rows[0]!;
+}
+
 /** Selects sequences, which have the properties of both `RELATION` and `SEQUENCE`. */
 export function sequences<S extends Selection>(selection: S, { from = 'pg_class', ...filter }: Source = {}) {
   const source = `${from} c ${IN_SCHEMA} JOIN pg_sequence s ON s.seqrelid = c.oid`;
   return select(selection, source, { orderBy: BY_NAME }, filter);
 }
 
-/** Selects the relations in an array of OIDs, such as `RELATION.partitions`. */
+/** Selects the relations in an array of OIDs, such as `RELATION.parents`, in that order. */
 export function related<S extends Selection>(oids: string, selection: S, filter?: Filter) {
   const source = `(SELECT ${oids}::oid[]) AS listed (oids), pg_class c ${IN_SCHEMA}`;
-  return select(selection, source, { where: 'c.oid = ANY (listed.oids)', orderBy: 'c.oid' }, filter);
+  const base = { where: 'c.oid = ANY (listed.oids)', orderBy: 'pg_catalog.array_position(listed.oids, c.oid)' };
+  return select(selection, source, base, filter);
+}
+
+/** Returns a field for the relation with an OID, such as `CONSTRAINT.target`. The relation must exist. */
+export function relationAt<S extends Selection>(oid: string, selection: S): Sql<Selected<S>> {
+  return sql(related(`ARRAY[${oid}]`, selection).first);
 }
 
 /** Selects a relation's columns in their order, without system columns and dropped ones. */
@@ -68,8 +87,14 @@ export function constraints<S extends Selection>(selection: S, filter?: Filter) 
 
 /** Selects the foreign keys that were declared on a relation, without the copies that Postgres adds for partitions. */
 export function foreignKeys<S extends Selection>(selection: S, filter?: Filter) {
-  const where = `k.conrelid = c.oid AND k.contype = 'f' AND k.conparentid = 0`;
+  const where = `k.conrelid = c.oid AND ${IS_FOREIGN_KEY}`;
   return select(selection, 'pg_constraint k', { where, orderBy: 'k.conname' }, filter);
+}
+
+/** Selects those of all relations, from oldest to newest. `RELATION` describes the referencing table. */
+export function allForeignKeys<S extends Selection>(selection: S, filter?: Filter) {
+  const source = `pg_constraint k JOIN pg_class c ON c.oid = k.conrelid ${IN_SCHEMA}`;
+  return select(selection, source, { where: IS_FOREIGN_KEY, orderBy: 'k.oid' }, filter);
 }
 
 /** Selects the columns of a constraint, in its order. */

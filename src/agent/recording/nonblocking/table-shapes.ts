@@ -1,5 +1,16 @@
 /** Reads the facts about tables that decide whether a statement has an equivalent form that does not block. */
 import type { Client } from 'pg';
+import { pick, read, sql } from '../../../postgres/catalog/query.ts';
+import {
+  COLUMN,
+  columns,
+  CONSTRAINT,
+  constraints,
+  INDEX,
+  indexes,
+  RELATION,
+  relations,
+} from '../../../postgres/catalog/relations.ts';
 
 export interface TableShape {
   readonly oid: number;
@@ -25,22 +36,28 @@ export interface TableShape {
 }
 
 /** Takes no lock on a user's table, so a prepared transaction cannot block it. */
-const SHAPES = `
-  SELECT c.oid::int8::float8 AS oid, format('%I.%I', nspname, relname) AS name, nspname AS schemaname, relname,
-    relkind = 'p' AS "isPartitioned", relhassubclass AS "hasChildren",
-    pg_stat_get_tuples_inserted(c.oid) > 0 AS "hasInserts",
-    to_json(ARRAY(SELECT relid::int8 FROM pg_partition_ancestors(c.oid) WHERE relid <> c.oid)) AS ancestors,
-    (SELECT coalesce(json_object_agg(attname, typcategory = 'C'), '{}')
-      FROM pg_attribute JOIN pg_type AS t ON t.oid = atttypid WHERE attrelid = c.oid AND attnum > 0) AS columns,
-    (SELECT coalesce(json_agg(json_build_object('oid', oid::int8, 'name', conname)), '[]')
-      FROM pg_constraint WHERE conrelid = c.oid) AS constraints,
-    (SELECT coalesce(json_agg(json_build_object(
-        'name', i.relname, 'isUnique', indisunique, 'isExclusion', indisexclusion, 'isValid', indisvalid)), '[]')
-      FROM pg_index JOIN pg_class AS i ON i.oid = indexrelid WHERE indrelid = c.oid) AS indexes
-  FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
-  WHERE c.oid >= 16384 AND relkind IN ('r', 'p', 'm') AND relpersistence <> 't'
-  ORDER BY c.oid`;
+const SHAPES = relations(
+  {
+    ...pick(RELATION, 'oid', 'isPartitioned'),
+    name: RELATION.qualifiedName,
+    schemaname: RELATION.schema,
+    relname: RELATION.name,
+    hasChildren: sql<boolean>('c.relhassubclass'),
+    hasInserts: sql<boolean>('pg_stat_get_tuples_inserted(c.oid) > 0'),
+    ancestors: sql<number[]>('ARRAY(SELECT relid::int8 FROM pg_partition_ancestors(c.oid) WHERE relid <> c.oid)'),
+    columns: columns({ name: COLUMN.name, isComposite: sql<boolean>(`t.typcategory = 'C'`) }).all,
+    constraints: constraints(pick(CONSTRAINT, 'oid', 'name')).all,
+    indexes: indexes(pick(INDEX, 'name', 'isUnique', 'isExclusion', 'isValid')).all,
+  },
+  {
+    where: `NOT ${RELATION.isBuiltIn} AND c.relkind IN ('r', 'p', 'm') AND NOT ${RELATION.isTemporary}`,
+    orderBy: 'c.oid',
+  },
+);
 
 export async function readTableShapes(client: Client): Promise<TableShape[]> {
-  return (await client.query<TableShape>(SHAPES)).rows;
+  return (await read(client, SHAPES)).map((table) => ({
+    ...table,
+    columns: Object.fromEntries(table.columns.map(({ name, isComposite }) => [name, isComposite])),
+  }));
 }

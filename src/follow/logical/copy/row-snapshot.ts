@@ -6,6 +6,8 @@ import { sharedRead } from '../../../base/concurrency/shared-read.ts';
 import { copyOut } from '../../../pg-tools/copy-out.ts';
 import { columnsVersion, STORAGE, type Table, tablesQuery } from '../../../pg-tools/schema/catalog.ts';
 import type { Copy, SchemaObject } from '../../../pg-tools/schema/objects.ts';
+import { sql } from '../../../postgres/catalog/query.ts';
+import { COLUMN, columns } from '../../../postgres/catalog/relations.ts';
 import type { Lsn } from '../../../postgres/lsn.ts';
 import { arrayLiteral, literal, quoteName } from '../../../postgres/sql-text.ts';
 import { hasYielded, LOCK_TIMEOUT_MS } from '../../source/guard.ts';
@@ -42,9 +44,10 @@ const FIRST_LOCK_MS_MAX = 2_000;
 const BUFFERED_BYTES_MAX = 64 * 1024 * 1024;
 /** An undefined table or schema, or a materialized view that is not populated. */
 const IS_GONE = ['42P01', '3F000', '55000'];
-const COLUMN_FORMS = `ARRAY(SELECT concat_ws(' ', attnum, attname, atttypid, atttypmod, attcollation, attnotnull::text,
-  (attgenerated <> '')::text) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped
-  ORDER BY attnum)`;
+const COLUMN_FORMS = columns(
+  sql(`concat_ws(' ', attnum, attname, atttypid, atttypmod, attcollation, attnotnull::text,
+    ${COLUMN.isGenerated}::text)`),
+).all;
 
 /** Returns the quoted name of a table or materialized view. */
 export function nameOf({ table, schema, name }: SchemaObject): string {

@@ -8,6 +8,7 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { describeObject, type SchemaObject } from '../../../pg-tools/schema/objects.ts';
+import { COLUMN, columns, relations } from '../../../postgres/catalog/relations.ts';
 import type { Lsn } from '../../../postgres/lsn.ts';
 import { quoteName } from '../../../postgres/sql-text.ts';
 import { asTable } from '../derived/materialized-views.ts';
@@ -303,9 +304,9 @@ function isMissing({ found }: Need): boolean {
 }
 
 async function columnsOf(client: Client, view: SchemaObject): Promise<Projection> {
-  const text = `SELECT attname FROM pg_attribute WHERE attrelid = $1::regclass AND attnum > 0 ORDER BY attnum`;
-  const rows = await ask<{ attname: string }>(client, { text, values: [nameOf(view)] });
-  return { list: rows.map(({ attname }) => quoteName(attname)).join(), format: 'text' };
+  const { json } = relations(columns(COLUMN.name).all, { where: 'c.oid = $1::regclass' });
+  const [found] = await ask<{ value: string[] }>(client, { text: json, values: [nameOf(view)] });
+  return { list: found!.value.map((name) => quoteName(name)).join(), format: 'text' };
 }
 
 function reasonOf(error: unknown): 'busy' | 'unreadable' {

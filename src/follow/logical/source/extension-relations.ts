@@ -1,4 +1,6 @@
 /** SQL for the *configuration* of extensions: the tables and sequences that they mark for pg_dump (`extconfig`). */
+import { not } from '../../../postgres/catalog/query.ts';
+import { COLUMN, columns } from '../../../postgres/catalog/relations.ts';
 import { IS_EXTENSION_HISTORY } from '../../../postgres/catalog/extension-history.ts';
 
 /** The rows of a table pass through the worker's memory. */
@@ -16,11 +18,12 @@ const MARKED = `SELECT c.*, format('%I.%I', nspname, relname) AS name, condition
   WHERE relkind IN ('r', 'S') AND relpersistence = 'p' AND NOT ${IS_EXTENSION_HISTORY}
     AND (c.tableoid, c.oid) NOT IN (SELECT * FROM excluded) AND c.oid NOT IN (SELECT oid FROM followed)`;
 
+const WRITABLE_COLUMNS = columns(COLUMN.quotedName, { where: not(COLUMN.isGenerated) }).all;
+
 /** Selects the relations that can be copied, for use after `withScope`. */
 export const CONFIGURATION = `SELECT c.oid, name, condition, relkind = 'S' AS "isSequence",
     coalesce(seqincrement > 0, true) AS "isAscending",
-    (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
-      WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '') AS columns
+    nullif(array_to_string(${WRITABLE_COLUMNS}, ', '), '') AS columns
   FROM (${MARKED}) AS c LEFT JOIN pg_sequence ON seqrelid = c.oid WHERE "isReadable" AND NOT "isLarge" ORDER BY name`;
 
 /** The entries of `NOT_COPIED` (catalog.ts) for extensions. */
