@@ -6,7 +6,7 @@ import { CLOCK_DIFFERENCE_MAX_US } from '../api/shards/layout.ts';
 import { clockAfter } from './clock.ts';
 
 test('a wait for the clock outlasts the statement timeout, and a clock that was set back is not awaited', async () => {
-  await using postgres = new VanillaPostgres();
+  await using postgres = new VanillaPostgres(17);
   await postgres.initdb();
   await postgres.start();
   const client = await postgres.connect();
