@@ -7,8 +7,9 @@
  */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
+import pRetry from 'p-retry';
 import type { ComputeSpec } from '../api/control.ts';
-import { StrataError } from '../base/errors.ts';
+import { StrataError, toStrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import type { Compute } from '../compute/compute.ts';
 import { type BorrowersBase, lendKeptCache } from '../compute/lending.ts';
@@ -53,16 +54,19 @@ export class Lenders {
     const base = borrower.sharedBase;
     if (lenderDirs.length === 0 || base === undefined || base.point.timelineId === timelineId) return;
     const log = this.#options.log.child({ endpoint: endpointId });
-    for (let attempt = 0; attempt < ATTEMPTS && !borrower.isStopping; attempt++) {
+    const borrow = async (): Promise<void> => {
+      if (borrower.isStopping) return;
       try {
         const lender = await this.#find(base, lenderDirs);
         if (lender !== undefined && borrower.borrowFrom(lender))
           log.info({ lender, lsn: formatLsn(base.point.lsn) }, 'borrowing pages from another compute');
-        return;
       } catch (error) {
         log.debug({ err: error }, 'could not borrow pages from another compute');
+        // p-retry would give up after a TypeError.
+        throw toStrataError(error);
       }
-    }
+    };
+    await pRetry(borrow, { retries: ATTEMPTS - 1, minTimeout: 0 }).catch(() => {});
   }
 
   /** Resolves to the path of the page map of a lender that is ready for `base`. */

@@ -4,8 +4,9 @@
  * each primary has stopped. Sealing elects its own proposer, so it must never run while this host has a primary of the
  * timeline.
  */
-import { setTimeout as sleep } from 'node:timers/promises';
 import { LRUCache } from 'lru-cache';
+import pRetry from 'p-retry';
+import { toStrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
 import { within } from '../base/time-limit.ts';
 
@@ -16,6 +17,8 @@ import { within } from '../base/time-limit.ts';
 const START_WAIT_MS = 5_000;
 const RETRY_MIN_MS = 20;
 const RETRY_MAX_MS = 2_000;
+/** The first attempt that is followed by the longest delay. */
+const WARNED_ATTEMPT = 1 + Math.ceil(Math.log2(RETRY_MAX_MS / RETRY_MIN_MS));
 const SEALED_MAX = 10_000;
 
 export type ComputeRole = 'primary' | 'replica';
@@ -90,20 +93,18 @@ export class WalSealer {
   }
 
   async #sealUntil(timelineId: string, signal: AbortSignal): Promise<void> {
-    for (let delayMs = RETRY_MIN_MS; !signal.aborted; delayMs *= 2) {
+    const seal = async (attempt: number): Promise<void> => {
       try {
         await this.#seal(timelineId, signal);
         this.#sealed.set(timelineId, true);
-        return;
       } catch (error) {
-        if (delayMs >= RETRY_MAX_MS && delayMs < 2 * RETRY_MAX_MS) {
-          this.#log.warn(
-            { timelineId, err: error },
-            'could not release the locks of a stopped primary on its replicas',
-          );
-        }
-        await sleep(Math.min(delayMs, RETRY_MAX_MS), undefined, { signal }).catch(() => {});
+        if (attempt === WARNED_ATTEMPT)
+          this.#log.warn({ timelineId, err: error }, 'could not release the locks of a stopped primary on its replicas');
+        // p-retry would give up after a TypeError.
+        throw toStrataError(error);
       }
-    }
+    };
+    // Only the signal ends the retries.
+    await pRetry(seal, { retries: Infinity, minTimeout: RETRY_MIN_MS, maxTimeout: RETRY_MAX_MS, signal }).catch(() => {});
   }
 }

@@ -9,6 +9,7 @@
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
+import pRetry from 'p-retry';
 import type { ControlRunOptions, KubernetesOptions } from '../api/cluster-options.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import { holdsMetadata } from '../orchestration/host/metadata-location.ts';
@@ -48,22 +49,27 @@ export async function provideKeys(
   const api = new KubernetesApi();
   const objects = new StoredObjects(api, name);
   let state = isTrial ? undefined : options.state;
-  const setUp = async (): Promise<undefined> => {
-    state ??= await useTrialPasswords(objects, options.state!);
-    await loadOrInitialize(objects, { dataDir, state, objectStore }, encrypts);
+  const setUp = async (): Promise<void> => {
+    try {
+      state ??= await useTrialPasswords(objects, options.state!);
+      await loadOrInitialize(objects, { dataDir, state, objectStore }, encrypts);
+    } catch (error) {
+      const failure = toStrataError(error);
+      // A restarted control plane container still has its key files, so it can start without the Kubernetes API.
+      if (failure.code !== 'unavailable' || state === undefined || !isInitialized(dataDir)) throw failure;
+    }
   };
   let reported: string | undefined;
   try {
-    for (let attempt = 1; ; attempt++) {
-      const failure = await setUp().catch(toStrataError);
-      if (failure === undefined) break;
-      // A restarted control plane container still has its key files, so it can start without the Kubernetes API.
-      if (failure.code === 'unavailable' && state !== undefined && isInitialized(dataDir)) break;
-      if (failure.message !== reported)
-        context.progress(`could not set up the cluster yet: ${failure.message}; retrying`);
-      reported = failure.message;
-      await sleep(Math.min(attempt * RETRY_STEP_MS, RETRY_MS_MAX), undefined, { signal: context.signal });
-    }
+    await pRetry(setUp, {
+      retries: Infinity,
+      minTimeout: 0,
+      onFailedAttempt: async ({ error: { message }, attemptNumber }) => {
+        if (message !== reported) context.progress(`could not set up the cluster yet: ${message}; retrying`);
+        reported = message;
+        await sleep(Math.min(attemptNumber * RETRY_STEP_MS, RETRY_MS_MAX), undefined, { signal: context.signal });
+      },
+    });
   } finally {
     api.close();
   }

@@ -13,6 +13,7 @@ import { readdirSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setImmediate as yieldToOthers } from 'node:timers/promises';
+import pRetry from 'p-retry';
 import { DatabaseError } from 'pg';
 import type { AdoptionReport, CatalogChange, CatalogSpec, ClusterCatalog } from '../api/control.ts';
 import type { DataSize } from '../api/pageserver.ts';
@@ -288,14 +289,12 @@ export class Compute extends BaseCompute {
    * pages, and a pageserver outage can outlast the timeout.
    */
   async #flushLsn(signal: AbortSignal): Promise<Lsn> {
-    for (;;) {
-      try {
-        return await this.sessions.flushLsn();
-      } catch (error) {
-        const isTimeout = error instanceof DatabaseError && TIMEOUT_STATES.includes(error.code ?? '');
-        if (!isTimeout || signal.aborted) throw error;
-      }
-    }
+    return pRetry(() => this.sessions.flushLsn(), {
+      retries: Infinity,
+      minTimeout: 0,
+      shouldRetry: ({ error }) =>
+        error instanceof DatabaseError && TIMEOUT_STATES.includes(error.code ?? '') && !signal.aborted,
+    });
   }
 
   /** Runs a checkpoint. A hot standby that starts afterwards replays WAL only from this point. */

@@ -30,6 +30,8 @@ import { link, open, readdir, rename, rmdir, stat, unlink } from 'node:fs/promis
 import type { FileHandle } from 'node:fs/promises';
 import { dirname, join, resolve } from 'node:path';
 import { pipeline } from 'node:stream/promises';
+import { LRUCache } from 'lru-cache';
+import pRetry from 'p-retry';
 import { allDone } from '../base/concurrency/all-done.ts';
 import { makeMissingDirectories } from '../base/disk/directories.ts';
 import { CountingStream } from './counting-stream.ts';
@@ -83,7 +85,7 @@ export class FileSystemStore implements ObjectStore {
   readonly #timeoutMs: number;
   readonly #atStep: (step: PutStep, name: string) => void;
   /** Directories that are known to exist, with a durable path from the root. */
-  readonly #durableDirectories = new Set<string>();
+  readonly #durableDirectories = new LRUCache<string, true>({ max: DURABLE_DIRECTORIES_MAX });
 
   private constructor(root: string, options: FileSystemStoreOptions) {
     this.#root = root;
@@ -307,22 +309,26 @@ export class FileSystemStore implements ObjectStore {
    */
   async #moveIntoPlace(partial: string, path: string, name: string, ifAbsent: boolean): Promise<readonly string[]> {
     const directory = dirname(path);
-    for (let attempt = 1; ; attempt++) {
-      try {
-        // Do not recreate a store that was moved or unmounted during this put.
-        if (!this.#durableDirectories.has(directory)) await stat(partial);
-        const way = await this.#makeDirectory(directory);
-        if (ifAbsent) await link(partial, path);
-        else await rename(partial, path);
-        return way;
-      } catch (error) {
-        const code = errorCode(error);
-        if (code === 'EEXIST' && ifAbsent)
-          throw new ObjectStoreError('exists', `${name} already exists in ${this.description}`);
-        if (code !== 'ENOENT' || attempt === RENAME_ATTEMPTS) throw error;
-        this.#durableDirectories.delete(directory);
-      }
-    }
+    const move = async (): Promise<readonly string[]> => {
+      // Do not recreate a store that was moved or unmounted during this put.
+      if (!this.#durableDirectories.has(directory)) await stat(partial);
+      const way = await this.#makeDirectory(directory);
+      if (ifAbsent) await link(partial, path);
+      else await rename(partial, path);
+      return way;
+    };
+    return pRetry(move, {
+      retries: RENAME_ATTEMPTS - 1,
+      minTimeout: 0,
+      shouldRetry: ({ error }) => {
+        const isRemoved = errorCode(error) === 'ENOENT';
+        if (isRemoved) this.#durableDirectories.delete(directory);
+        return isRemoved;
+      },
+    }).catch((error: unknown) => {
+      if (errorCode(error) !== 'EEXIST' || !ifAbsent) throw error;
+      throw new ObjectStoreError('exists', `${name} already exists in ${this.description}`);
+    });
   }
 
   /**
@@ -330,7 +336,7 @@ export class FileSystemStore implements ObjectStore {
    * existing directory can be among them, because a concurrent put might have just created it.
    */
   async #makeDirectory(directory: string): Promise<readonly string[]> {
-    if (this.#durableDirectories.has(directory)) return [];
+    if (this.#durableDirectories.get(directory)) return [];
     const first = await makeMissingDirectories(directory, 0o700);
     const way: string[] = [];
     for (let at = directory; at !== this.#root; at = dirname(at)) {
@@ -351,8 +357,7 @@ export class FileSystemStore implements ObjectStore {
     const above = new Set(way.map((at) => dirname(at)));
     above.delete(directory);
     await allDone([fsyncDirectory(directory), ...Array.from(above, (at) => fsyncDirectory(at).catch(ignoreAbsent))]);
-    if (this.#durableDirectories.size + way.length > DURABLE_DIRECTORIES_MAX) this.#durableDirectories.clear();
-    for (const at of way) this.#durableDirectories.add(at);
+    for (const at of way) this.#durableDirectories.set(at, true);
   }
 
   /**

@@ -5,7 +5,7 @@
 import { mkdirSync } from 'node:fs';
 import { join } from 'node:path';
 import { DatabaseSync } from 'node:sqlite';
-import { setTimeout as sleep } from 'node:timers/promises';
+import pRetry from 'p-retry';
 import { StrataError } from '../errors.ts';
 
 export interface DirectoryLock {
@@ -25,7 +25,7 @@ export async function lockDirectory(directory: string, waitMs: number): Promise<
   mkdirSync(directory, { recursive: true, mode: 0o700 });
   const path = join(directory, LOCK_FILE_NAME);
   const deadline = performance.now() + waitMs;
-  for (;;) {
+  const lock = (): DirectoryLock => {
     const database = new DatabaseSync(path);
     try {
       database.exec('PRAGMA locking_mode = EXCLUSIVE; PRAGMA journal_mode = MEMORY; BEGIN EXCLUSIVE;');
@@ -33,10 +33,13 @@ export async function lockDirectory(directory: string, waitMs: number): Promise<
     } catch (error) {
       database.close();
       const isBusy = error instanceof Error && /locked|busy/i.test(error.message);
-      if (!isBusy) throw error;
-      if (performance.now() >= deadline)
-        throw new StrataError('conflict', `${directory} is in use by another process`, { cause: error });
+      throw isBusy ? new StrataError('conflict', `${directory} is in use by another process`, { cause: error }) : error;
     }
-    await sleep(RETRY_MS);
-  }
+  };
+  return pRetry(lock, {
+    retries: Infinity,
+    minTimeout: RETRY_MS,
+    factor: 1,
+    shouldRetry: ({ error }) => error instanceof StrataError && performance.now() < deadline,
+  });
 }

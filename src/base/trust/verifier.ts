@@ -1,6 +1,7 @@
 /** Verifies tokens with public keys. A signature is checked once; the lifetime is checked at every use. */
 import { createPublicKey, type KeyObject } from 'node:crypto';
 import { compactVerify, decodeJwt, decodeProtectedHeader } from 'jose';
+import { LRUCache } from 'lru-cache';
 import { StrataError } from '../errors.ts';
 import { CLOCK_SKEW_MS_MAX, TOKEN_ALGORITHM, type Trust } from './credentials.ts';
 import { type Lifetime, lifetimeOf } from './renewal.ts';
@@ -21,7 +22,9 @@ export class Verifier {
    * The verification result of each token. The cache stores promises, so that concurrent calls with the same token
    * resume in the order in which they arrived.
    */
-  readonly #cache = new Map<string, Promise<Verified>>();
+  readonly #cache = new LRUCache<string, Promise<Verified>>({ max: CACHED_TOKENS_MAX });
+  /** The verifications in progress. They are not in the cache yet, so that invalid tokens cannot evict valid ones. */
+  readonly #pending = new Map<string, Promise<Verified>>();
 
   constructor({ installation, keys }: Trust) {
     const toKey = (x: string): KeyObject => createPublicKey({ key: { kty: 'OKP', crv: 'Ed25519', x }, format: 'jwk' });
@@ -31,21 +34,20 @@ export class Verifier {
 
   /** Returns the token's claims. Throws `unauthorized` with the reason if the token is invalid. */
   async verify(token: string): Promise<Claims> {
-    const verified = await (this.#cache.get(token) ?? this.#add(token));
+    const verified = await (this.#cache.get(token) ?? this.#pending.get(token) ?? this.#add(token));
     assertCurrent(verified);
     return verified.claims;
   }
 
   #add(token: string): Promise<Verified> {
-    const cache = this.#cache;
     const verifying = this.#verifySignature(token);
-    cache.set(token, verifying);
+    this.#pending.set(token, verifying);
     verifying.then(
       () => {
-        const [oldest] = cache.keys();
-        if (cache.size > CACHED_TOKENS_MAX) cache.delete(oldest!);
+        this.#pending.delete(token);
+        this.#cache.set(token, verifying);
       },
-      () => cache.delete(token),
+      () => this.#pending.delete(token),
     );
     return verifying;
   }

@@ -14,6 +14,7 @@ import { randomUUID } from 'node:crypto';
 import { hostname } from 'node:os';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { type MessagePort, parentPort, workerData } from 'node:worker_threads';
+import pRetry from 'p-retry';
 import { type Client, DatabaseError } from 'pg';
 import type { ErrorCode } from '../../base/errors.ts';
 import { connectionOf } from '../../pg-tools/raw-query.ts';
@@ -290,7 +291,7 @@ class MetadataSession {
   /** Opens a session to replace a lost one, retrying for up to `UNREACHABLE_MAX_MS`. */
   async #reconnect(): Promise<Client> {
     const deadline = performance.now() + UNREACHABLE_MAX_MS;
-    for (;;) {
+    const open = async (): Promise<Client> => {
       let client: Client | undefined;
       try {
         client = await this.#connect();
@@ -300,11 +301,16 @@ class MetadataSession {
       } catch (error) {
         if (client !== undefined) connectionOf(client).stream.destroy();
         if (error instanceof MetadataLost) throw error;
-        const reason = error instanceof Error ? error.message : String(error);
-        if (performance.now() > deadline) throw new MetadataLost(`the server is unreachable: ${reason}`);
+        const message = `the server is unreachable: ${error instanceof Error ? error.message : String(error)}`;
+        throw performance.now() > deadline ? new MetadataLost(message) : new Error(message);
       }
-      await sleep(RETRY_MS);
-    }
+    };
+    return pRetry(open, {
+      retries: Infinity,
+      minTimeout: RETRY_MS,
+      factor: 1,
+      shouldRetry: ({ error }) => !(error instanceof MetadataLost),
+    });
   }
 
   /**

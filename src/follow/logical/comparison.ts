@@ -4,6 +4,7 @@
  * snapshot of the source, applies exactly the transactions that it sees, compares, and rolls back.
  */
 import { setTimeout as sleep } from 'node:timers/promises';
+import pRetry from 'p-retry';
 import type { Table } from '../../pg-tools/schema/catalog.ts';
 import { relationKey, type SchemaObject } from '../../pg-tools/schema/objects.ts';
 import { type Digest, Digests, KEYS_AT_ONCE } from './copy/digests.ts';
@@ -120,19 +121,22 @@ export class Comparison implements AsyncDisposable {
   async #readLarge(task: Task, found: Map<Task, Digest | undefined>, signal: AbortSignal): Promise<Moment> {
     const [object, { state, scratch, probe }] = [this.#objectOf(task)!, this.#parts];
     const read = { object, signal, path: `${COMPARED}${task.oid} `, signature: state.moment };
+    const compare = async () => {
+      const { digest, copy } = await this.#digests.readInRanges(read);
+      found.set(task, copy.storage === object.copy!.storage ? digest : undefined);
+      await scratch.delete([COMPARED]);
+      return copy;
+    };
     // Resume after a lock conflict right here, because the ranges are useless once the branch has advanced.
-    for (let attempt = 1; ; attempt++) {
-      try {
-        const { digest, copy } = await this.#digests.readInRanges(read);
-        found.set(task, copy.storage === object.copy!.storage ? digest : undefined);
-        await scratch.delete([COMPARED]);
-        return copy;
-      } catch (error) {
-        if (!(error instanceof SourceBusy) || attempt === RESUMPTIONS_MAX) throw error;
+    return pRetry(compare, {
+      retries: RESUMPTIONS_MAX - 1,
+      minTimeout: 0,
+      shouldRetry: async ({ error }) => {
+        if (!(error instanceof SourceBusy)) return false;
         await sleep(RESUME_PAUSE_MS, undefined, { signal });
-        if ((await probe.fingerprint()) !== state.summary.fingerprint) throw error;
-      }
-    }
+        return (await probe.fingerprint()) === state.summary.fingerprint;
+      },
+    });
   }
 
   /** Returns undefined if the table was dropped, or if the keys no longer identify its changed rows. */

@@ -1,4 +1,5 @@
 /** The masks that keep a value's format. All are one to one. Values are in Postgres' text format. */
+import { LRUCache } from 'lru-cache';
 import { Draws, hashNumber, hashText, type Key } from './keyed-hash.ts';
 import { permuteBelow, permuteSymbols } from './permutation.ts';
 
@@ -188,15 +189,13 @@ export function dateShift(key: Key, days: number, keepsOrder: boolean): (text: s
     return `${padded(newYear > 0 ? newYear : 1 - newYear, 4)}-${monthAndDay}${match[4]}${newYear > 0 ? '' : ' BC'}`;
   };
   // Cache the shifted dates, because most columns have few distinct days.
-  const shifted = new Map<string, string>();
+  // With `max`, the cache of each column would allocate all its slots at once.
+  const shifted = new LRUCache<string, string>({ maxSize: SHIFTED_DAYS_MAX, sizeCalculation: () => 1 });
   return (text) => {
     if (!COMMON_DATE.test(text) || text.endsWith('C')) return shiftText(text);
     const day = text.slice(0, DATE_LENGTH);
     let masked = shifted.get(day);
-    if (masked === undefined) {
-      if (shifted.size === SHIFTED_DAYS_MAX) shifted.clear();
-      shifted.set(day, (masked = shiftText(day)!));
-    }
+    if (masked === undefined) shifted.set(day, (masked = shiftText(day)!));
     return masked + text.slice(DATE_LENGTH);
   };
 }

@@ -5,6 +5,7 @@ import { chownSync, closeSync, fsync, fsyncSync, ftruncateSync, mkdirSync, openS
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
+import pRetry from 'p-retry';
 import type { Basebackup, BasebackupRelation } from '../../api/basebackup.ts';
 import type { PageserverClient } from '../../api/pageserver.ts';
 import { EVERYTHING, GIT_IGNORE_FILE_NAME } from '../../base/disk/git-ignore.ts';
@@ -123,18 +124,19 @@ export async function readPages(
   count: number,
 ): Promise<Buffer> {
   const { spc, db, rel, sourceFork } = relation;
-  for (let attempt = 0; ; attempt++) {
-    try {
-      const fork = { spc, db, rel, fork: sourceFork };
-      const pages = await job.pageserver.getPages(job.timelineId, fork, blk, count, job.lsn);
-      if (pages.length === count * BLOCK_SIZE) return pages;
-      throw new StrataError('internal', `requested ${count} pages, but received ${pages.length} bytes`);
-    } catch (error) {
-      const delayMs = errorTable[toStrataError(error).code].retry ? RETRY_DELAYS_MS[attempt] : undefined;
-      if (delayMs === undefined) throw error;
-      await sleep(delayMs, undefined, { signal: job.signal });
-    }
-  }
+  const fork = { spc, db, rel, fork: sourceFork };
+  const read = async (): Promise<Buffer> => {
+    const pages = await job.pageserver.getPages(job.timelineId, fork, blk, count, job.lsn);
+    if (pages.length === count * BLOCK_SIZE) return pages;
+    throw new StrataError('internal', `requested ${count} pages, but received ${pages.length} bytes`);
+  };
+  return pRetry(read, {
+    retries: RETRY_DELAYS_MS.length,
+    minTimeout: 0,
+    shouldRetry: ({ error, retriesConsumed }) =>
+      errorTable[toStrataError(error).code].retry &&
+      sleep(RETRY_DELAYS_MS[retriesConsumed], true, { signal: job.signal }),
+  });
 }
 
 function writeFully(file: number, bytes: Buffer, position: number): void {

@@ -20,6 +20,7 @@
  *
  * (Postgres: SetHintBits in heapam_visibility.c, heap_page_prune_opt in pruneheap.c.)
  */
+import { LRUCache } from 'lru-cache';
 import type { PageRange } from '../../api/pages.ts';
 import { BLOCK_SIZE, ITEM_ID_SIZE, LP_NORMAL, PAGE_HEADER_SIZE } from '../../postgres/page.ts';
 import { FORK_MAIN } from '../../postgres/relation.ts';
@@ -69,7 +70,7 @@ const CLOG_CACHE_BYTES = 16 * 1024 * 1024;
 const OUTCOMES_MAX = 1024;
 
 const clogPages = new GenerationCache<Buffer>(CLOG_CACHE_BYTES);
-const outcomesByKey = new Map<string, Outcomes>();
+const outcomesByKey = new LRUCache<string, Outcomes>({ max: OUTCOMES_MAX });
 let outcomesCount = 0;
 
 /** Sets hint bits on the `range.count` pages at `offset` of the response, if the request asks for hints. */
@@ -172,10 +173,7 @@ function hintOf(status: number, committed: number, aborted: number): number {
 function outcomesAt(timeline: HintSource, { lsn, hints }: PageRange): Outcomes {
   const key = `${timeline.number} ${lsn} ${hints}`;
   let outcomes = outcomesByKey.get(key);
-  if (outcomes === undefined) {
-    if (outcomesByKey.size === OUTCOMES_MAX) outcomesByKey.clear();
-    outcomesByKey.set(key, (outcomes = new Outcomes(timeline, lsn, hints === 'old')));
-  }
+  if (outcomes === undefined) outcomesByKey.set(key, (outcomes = new Outcomes(timeline, lsn, hints === 'old')));
   return outcomes;
 }
 

@@ -13,6 +13,7 @@
  * (timeline.ts).
  */
 
+import { LRUCache } from 'lru-cache';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { ALL_KEYS } from '../key.ts';
 import { KeyFilter } from '../layers/key-filter.ts';
@@ -98,7 +99,7 @@ function oldestValueLsn({ memoryLayers, layerMap }: History): Lsn {
  * Caches the Bloom filters of the keys in groups of ancestor timelines. The outer map's key is the group's nearest
  * ancestor. The inner map's key is the group's size and the LSN up to which that ancestor is inherited.
  */
-const made = new WeakMap<History, Map<string, KeyFilter>>();
+const made = new WeakMap<History, LRUCache<string, KeyFilter>>();
 
 /**
  * Returns a combined Bloom filter of the keys of the ancestor timelines in `members`. Returns undefined if they have
@@ -112,7 +113,7 @@ function filterOf(members: readonly Ancestor[], size: number): KeyFilter | undef
   if (known !== undefined) return known;
   const filter = makeFilter(members);
   if (filter === undefined) return undefined;
-  if (filters === undefined || filters.size >= CACHED_FILTERS_MAX) made.set(history, (filters = new Map()));
+  if (filters === undefined) made.set(history, (filters = new LRUCache({ max: CACHED_FILTERS_MAX })));
   filters.set(id, filter);
   return filter;
 }

@@ -10,6 +10,7 @@ import { mkdirSync } from 'node:fs';
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
+import pRetry from 'p-retry';
 import type { Storage } from '../../api/control.ts';
 import type { Job, JobRunner } from '../../api/jobs/job.ts';
 import type { StartOptions } from '../../api/start-options.ts';
@@ -201,17 +202,20 @@ export class StoreMove implements StoreMover {
     const { host, keys, makeRecoverable } = this.#options;
     const { signal } = this.#closing;
     job.progress = () => 'uploading the metadata and the recent commits';
-    for (;;) {
-      try {
-        if (!(await adoptNewStore(this.#settings, keys))) throw new Error('the new store has lost its contents');
-        await pauseForTest('store_move:adopted');
-        await this.#outsideRequests(makeRecoverable, signal);
-        break;
-      } catch (error) {
-        job.progress = () => `the platform uses the new store, and retries: ${toStrataError(error).message}`;
+    const adopt = async (): Promise<void> => {
+      if (!(await adoptNewStore(this.#settings, keys))) throw new Error('the new store has lost its contents');
+      await pauseForTest('store_move:adopted');
+      await this.#outsideRequests(makeRecoverable, signal);
+    };
+    // p-retry would give up after a TypeError. With its option `signal`, an abort would also fail a finished attempt.
+    await pRetry(() => adopt().catch((error: unknown) => Promise.reject(toStrataError(error))), {
+      retries: Infinity,
+      minTimeout: 0,
+      onFailedAttempt: async ({ error }) => {
+        job.progress = () => `the platform uses the new store, and retries: ${error.message}`;
         await sleep(RETRY_MS, undefined, { signal });
-      }
-    }
+      },
+    });
     await cleanUp(this.#settings, host);
   }
 }

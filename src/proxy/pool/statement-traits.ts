@@ -2,6 +2,7 @@
  * The properties of a SQL text that a cheap scan can find. The pool uses them to decide where and when to send the
  * statement.
  */
+import { LRUCache } from 'lru-cache';
 
 export interface StatementTraits {
   /** True if the text can end an open transaction block. */
@@ -54,7 +55,7 @@ interface Known {
 }
 
 /** Cached results of scanning SQL texts, by the hash of the text with its numeric literals normalized. */
-const known = new Map<number, Known>();
+const known = new LRUCache<number, Known>({ max: KNOWN_TEXTS_MAX });
 /**
  * The SQL text being scanned, with each numeric literal replaced by 0. Literals do not affect the scan's result, but
  * digits in names, such as md5, are kept.
@@ -87,7 +88,6 @@ export function traitsOf(bytes: Buffer, from = 0, to = bytes.length): StatementT
   const found = known.get(hash);
   if (found !== undefined && isShape(found.shape, length)) return found.traits;
   const traits = scan(bytes, from, to);
-  if (known.size >= KNOWN_TEXTS_MAX) known.clear();
   known.set(hash, { shape: Buffer.from(shape.subarray(0, length)), traits });
   return traits;
 }

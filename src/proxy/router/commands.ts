@@ -387,10 +387,10 @@ export class Commands {
     if (hasTypes(key, types)) return types;
     const text = textOf(bound!);
     const known = schema.parameterTypes.get(text);
-    return (
-      known ??
-      schema.parameterTypes.set(text, (await this.#session.ask((link) => describe(link, { definition }))).parameterOids)
-    );
+    if (known !== undefined) return known;
+    const { parameterOids } = await this.#session.ask((link) => describe(link, { definition }));
+    schema.parameterTypes.set(text, parameterOids);
+    return parameterOids;
   }
 }
 

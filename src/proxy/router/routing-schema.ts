@@ -34,14 +34,14 @@ export class RoutingSchema {
    * Caches the parameter types that Postgres has inferred for a statement. The key is the statement's text and declared
    * types, as in its Parse message.
    */
-  readonly parameterTypes = new Cache<readonly number[]>();
+  readonly parameterTypes = createCache<readonly number[]>();
   /**
    * Caches routing decisions for statements that clients parse anew for every execution. The key is the statement's
    * text and parameter types.
    */
-  readonly parsed = new Cache<Judged>();
-  readonly #verdicts = new Cache<Verdict>();
-  readonly #shapes = new Cache<Verdict | null>();
+  readonly parsed = createCache<Judged>();
+  readonly #verdicts = createCache<Verdict>();
+  readonly #shapes = createCache<Verdict | false>();
   readonly #roles = new LRUCache<string, RoutingSchema>({ max: ROLES_MAX });
   #json: string | undefined;
 
@@ -71,9 +71,11 @@ export class RoutingSchema {
     const known = this.#verdicts.get(key);
     if (known !== undefined) return known;
     const verdict = this.#judge(text, options);
-    return verdict instanceof Promise
-      ? verdict.then((found) => this.#verdicts.set(key, found))
-      : this.#verdicts.set(key, verdict);
+    const keep = (found: Verdict): Verdict => {
+      this.#verdicts.set(key, found);
+      return found;
+    };
+    return verdict instanceof Promise ? verdict.then(keep) : keep(verdict);
   }
 
   /**
@@ -81,8 +83,9 @@ export class RoutingSchema {
    * treats the shard key's literals as parameters. Returns undefined if each statement must be planned separately.
    */
   verdictOfShape(shape: string): Verdict | undefined {
-    const known = this.#shapes.get(shape);
-    return (known === undefined ? this.#shapes.set(shape, this.#judgeShape(shape)) : known) ?? undefined;
+    let verdict = this.#shapes.get(shape);
+    if (verdict === undefined) this.#shapes.set(shape, (verdict = this.#judgeShape(shape)));
+    return verdict || undefined;
   }
 
   #judge(text: Buffer, options: Omit<Question, 'sql'> | undefined): Verdict | Promise<Verdict> {
@@ -93,38 +96,29 @@ export class RoutingSchema {
     return inBackground('verdict', { json: this.#json, question });
   }
 
-  #judgeShape(shape: string): Verdict | null {
+  #judgeShape(shape: string): Verdict | false {
     const { sql, markers } = withMarkers(shape);
     const verdict = routeText(this.schema, { sql });
-    if ('binarySource' in verdict) return null;
+    if ('binarySource' in verdict) return false;
     if (verdict.route === 'any' || verdict.route === 'home') return verdict;
-    if (verdict.route !== 'shard') return null;
+    if (verdict.route !== 'shard') return false;
     const key: KeySource[] = [];
     for (const source of verdict.key) {
       const index = 'constant' in source ? markers.indexOf(source.constant) : -1;
-      if (index < 0) return null;
+      if (index < 0) return false;
       key.push({ parameter: index + 1 });
     }
     return { ...verdict, key };
   }
 }
 
-/** A cache that is cleared completely when it is full. */
-class Cache<Value> {
-  readonly #values = new Map<string, Value>();
-  #bytes = 0;
-
-  get(key: string): Value | undefined {
-    return this.#values.get(key);
-  }
-
-  set(key: string, value: Value): Value {
-    if (this.#values.size >= CACHED_MAX || this.#bytes > CACHED_BYTES_MAX) {
-      this.#values.clear();
-      this.#bytes = 0;
-    }
-    this.#values.set(key, value);
-    this.#bytes += key.length;
-    return value;
-  }
+/**
+ * Limits both the number of entries and the bytes of their keys. The option `max` would allocate all slots at once,
+ * for every role of every schema.
+ */
+function createCache<Value extends object | false>(): LRUCache<string, Value> {
+  return new LRUCache<string, Value>({
+    maxSize: CACHED_BYTES_MAX,
+    sizeCalculation: (_, key) => Math.max(key.length, Math.floor(CACHED_BYTES_MAX / CACHED_MAX)),
+  });
 }

@@ -2,6 +2,7 @@
  * Copies WAL that only batches have into ordinary segments, when the safekeepers that would have uploaded those are
  * lost. Folding can be interrupted and repeated.
  */
+import pRetry from 'p-retry';
 import { forEachLimited } from '../../base/concurrency/all-done.ts';
 import { historyUpTo } from '../../consensus/term-history.ts';
 import { isObjectError } from '../../object-store/object-store.ts';
@@ -22,18 +23,24 @@ export async function foldBatches(
   batches: StoredBatches,
   ingestedLsns: ReadonlyMap<string, Lsn>,
 ): Promise<Batch[]> {
-  for (let attempt = 1; ; attempt++) {
+  const list = async (): Promise<Batch[]> => {
     await batches.refresh();
     const { known, damaged } = batches;
     if (damaged.length > 0) throw corruptBatchError(damaged[0]!);
-    try {
-      await fold(wal, batches, known, ingestedLsns);
-      return known;
-    } catch (error) {
+    return known;
+  };
+  let known = await list();
+  await pRetry(() => fold(wal, batches, known, ingestedLsns), {
+    retries: ATTEMPTS - 1,
+    minTimeout: 0,
+    shouldRetry: async ({ error }) => {
       // A running safekeeper deletes a batch once its WAL is in segments or in a newer batch.
-      if (!isObjectError(error, 'not-found') || attempt === ATTEMPTS) throw error;
-    }
-  }
+      if (!isObjectError(error, 'not-found')) return false;
+      known = await list();
+      return true;
+    },
+  });
+  return known;
 }
 
 async function fold(

@@ -1,4 +1,5 @@
 /** Turns the changes of one table into statements, each of which must affect a known number of rows. */
+import { LRUCache } from 'lru-cache';
 import type { Column } from '../../../pg-tools/schema/catalog.ts';
 import { quoteName } from '../../../postgres/sql-text.ts';
 import type { Execution } from '../target/pipeline.ts';
@@ -38,7 +39,7 @@ export class RowWriter {
   /** The unsent deletions by all values, which a later deletion of an equal row may join. */
   readonly #deletions = new Map<string, RowStatement>();
   /** Caches the SQL text of each statement variant, so that changes of the same form share it. */
-  readonly #variants = new Map<string, string>();
+  readonly #variants = new LRUCache<string, string>({ max: VARIANTS_MAX });
   /** The unsent updates that a later update of the same row may replace. */
   readonly #pending = new Map<string, { readonly execution: Execution; readonly row: readonly Cell[] }>();
 
@@ -193,10 +194,7 @@ export class RowWriter {
 
   #sql(variant: string, build: () => string): string {
     let sql = this.#variants.get(variant);
-    if (sql === undefined) {
-      if (this.#variants.size >= VARIANTS_MAX) this.#variants.clear();
-      this.#variants.set(variant, (sql = build()));
-    }
+    if (sql === undefined) this.#variants.set(variant, (sql = build()));
     return sql;
   }
 }
