@@ -99,12 +99,17 @@ export class WalSealer {
         this.#sealed.set(timelineId, true);
       } catch (error) {
         if (attempt === WARNED_ATTEMPT)
-          this.#log.warn({ timelineId, err: error }, 'could not release the locks of a stopped primary on its replicas');
+          this.#log.warn(
+            { timelineId, err: error },
+            'could not release the locks of a stopped primary on its replicas',
+          );
         // p-retry would give up after a TypeError.
         throw toStrataError(error);
       }
     };
     // Only the signal ends the retries.
-    await pRetry(seal, { retries: Infinity, minTimeout: RETRY_MIN_MS, maxTimeout: RETRY_MAX_MS, signal }).catch(() => {});
+    await pRetry(seal, { retries: Infinity, minTimeout: RETRY_MIN_MS, maxTimeout: RETRY_MAX_MS, signal }).catch(
+      () => {},
+    );
   }
 }

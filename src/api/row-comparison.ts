@@ -157,7 +157,7 @@ export type MergeConflictKind =
  * The resolution of a merge conflict: take the version of one branch or, for a conflict in a single column, use the
  * given value.
  */
-export type Settlement = { readonly take: 'ours' | 'theirs' } | { readonly value: string | null };
+export type Resolution = { readonly take: 'ours' | 'theirs' } | { readonly value: string | null };
 
 export type MergeSide = 'ours' | 'theirs';
 
@@ -189,7 +189,7 @@ export interface MergeConflict {
 export const LISTED_CONFLICTS_MAX = 1000;
 
 export interface ResolvedConflict extends Omit<MergeConflict, 'sides'> {
-  readonly resolution: Settlement;
+  readonly resolution: Resolution;
   /** True if the user supplied no resolution for this conflict, and the merge's `prefer` option resolved it. */
   readonly isPreferred: boolean;
 }
@@ -341,7 +341,7 @@ export interface RowMerge {
   readonly sequenceSteps?: number | undefined;
   readonly prefer?: 'ours' | 'theirs' | undefined;
   /** The user's resolutions of merge conflicts, by conflict ID. */
-  readonly settled: ReadonlyMap<string, Settlement>;
+  readonly settled: ReadonlyMap<string, Resolution>;
   /**
    * Merge rules, keyed by `table.column` or `schema.table.column`. The rule `once` applies to a whole table, so its key
    * names only the table.

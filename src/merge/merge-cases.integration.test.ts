@@ -7,7 +7,7 @@ import { after, before, describe, test } from 'node:test';
 import { acceptingDoubts } from './testing/accepted-doubts.test-data.ts';
 import { waitUntil } from '../../test/harness/platform.ts';
 import { VanillaPostgres } from '../../test/harness/vanilla.ts';
-import type { ColumnRule, MergeOutcome, MergeRule, RowMerge, Settlement } from '../api/row-comparison.ts';
+import type { ColumnRule, MergeOutcome, MergeRule, Resolution, RowMerge } from '../api/row-comparison.ts';
 import { mergeDatabases } from './merge-databases.ts';
 
 interface Case {
@@ -1226,7 +1226,7 @@ async function mergeAgain(name: string, options: Partial<RowMerge>): Promise<Mer
   const side = (of: string) => ({ databases: [name], open: () => postgres.connect(`${name}_${of}`) });
   const merged = {
     ...{ database: name, comparison: { changed: 'nobody knows', isBase: true }, isTargetOfBase: true },
-    ...{ settled: new Map<string, Settlement>(), rules: new Map(), ...options },
+    ...{ settled: new Map<string, Resolution>(), rules: new Map(), ...options },
     ...{ base: side('base'), theirs: side('theirs') },
   };
   return (await mergeDatabases(side('ours'), [merged], { isPreview: false, willCommit: () => {} }))[0]!;

@@ -7,7 +7,7 @@ import {
   type MergeConflictKind,
   type MergeSide,
   type MergeWarningKind,
-  type Settlement,
+  type Resolution,
 } from '../row-comparison.ts';
 import { open, restrictionWarnings } from './branches.ts';
 import { changedRow, namedCells, rowCountFields } from './diffs.ts';
@@ -21,7 +21,7 @@ import { anyObject, count, flag, lsn, neonObject, text, time } from './values.ts
 const side = enumOf('ours', 'theirs');
 
 /** A conflict resolution, which has exactly one of `take` and `value`. */
-const settlement = typed<Settlement | null>(
+const resolution = typed<Resolution | null>(
   nullable(
     object({ take: side, value: nullable(text) }, undefined, {
       description:
@@ -70,7 +70,7 @@ export type ConflictAnswer = Static<typeof conflict>;
 const resolvedConflict = record(
   {
     ...conflictFields,
-    resolution: typed<Settlement>(record({}, { take: side, value: orNull(text) })),
+    resolution: typed<Resolution>(record({}, { take: side, value: orNull(text) })),
     by_prefer: described(flag, 'Whether prefer resolved the conflict, which has no stored resolution'),
   },
   conflictDetails,
@@ -159,7 +159,7 @@ const pickedRows = exactObject(
 );
 
 const cherryPick = list(pickedRows, { minItems: 1 });
-const resolutions = map(settlement);
+const resolutions = map(resolution);
 
 const mergeOptions = exactObject(
   {

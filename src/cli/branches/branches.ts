@@ -20,7 +20,7 @@ import { CliError } from '../../base/cli-error.ts';
 import { formatAgo, formatFields, formatTable, subscriptionFields } from '../../base/format.ts';
 import { withNewName } from '../client/new-name.ts';
 import { parsePoint, POINT_FORMS, timeFields } from '../client/point.ts';
-import { mergeCommand, pickCommand } from './merge.ts';
+import { cherryPickCommand, mergeCommand } from './merge.ts';
 import { mergesCommand } from './past-merges.ts';
 import { outboundCommand } from './outbound.ts';
 import { protectionCommand } from './protect.ts';
@@ -262,7 +262,7 @@ export function branchesCommand(context: CliContext, ask: () => Ask = terminalAs
     .addCommand(rowDiffCommand(context))
     .addCommand(mergeCommand(context))
     .addCommand(mergesCommand(context))
-    .addCommand(pickCommand(context))
+    .addCommand(cherryPickCommand(context))
     .addCommand(schemaDiffCommand(context))
     .addHelpText('after', '\nExample:\n  $ strata branches create dev');
 }

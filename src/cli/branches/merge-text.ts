@@ -18,14 +18,15 @@ export interface MergeLabels {
 
 const NOTHING_LEFT = {
   merge: (from: string, into: string) => `nothing to merge: ${into} already has all changes from ${from}`,
-  pick: (from: string, into: string) => `nothing to cherry-pick: ${into} already has the selected changes from ${from}`,
+  cherryPick: (from: string, into: string) =>
+    `nothing to cherry-pick: ${into} already has the selected changes from ${from}`,
   undo: (_from: string, into: string) => `nothing to undo: no changes from the merge remain in ${into}`,
   revert: (from: string, into: string) => `nothing to revert: no rows or schemas in ${into} have changes from ${from}`,
 } as const;
 
 const DONE = {
   merge: (from: string, into: string) => `merged ${from} into ${into}`,
-  pick: (from: string, into: string) => `cherry-picked the selected changes from ${from} into ${into}`,
+  cherryPick: (from: string, into: string) => `cherry-picked the selected changes from ${from} into ${into}`,
   undo: (from: string, into: string) => `undid the merge of ${from} into ${into}`,
   revert: (from: string, into: string) => `reverted ${from} in ${into}`,
 } as const;
@@ -42,7 +43,7 @@ export function resolutionHint(answer: Partial<MergeAnswer>, { verb, into }: Mer
     return 'follow the advice of each conflict; an unproven change needs its own --resolve ID=theirs';
   }
   const sides = new Set(answer.conflicts?.flatMap((conflict) => conflict.sides));
-  const byRule = verb === 'pick' ? '' : 'a column with --rule, ';
+  const byRule = verb === 'cherryPick' ? '' : 'a column with --rule, ';
   const [side, otherSide] = (['ours', 'theirs'] as const).filter((each) => sides.has(each));
   const hint = otherSide
     ? `resolve one with --resolve ID=theirs (or =ours), ${byRule}or all with --ours or --theirs`

@@ -1,6 +1,6 @@
 /** `strata branches merge` and `branches cherry-pick`: apply the changes of one branch to another, and undo a merge. */
 import { type Command, InvalidArgumentError } from 'commander';
-import { MERGE_WAIT_MS_MIN, type Settlement } from '../../api/row-comparison.ts';
+import { MERGE_WAIT_MS_MIN, type Resolution } from '../../api/row-comparison.ts';
 import { branchParams } from '../../api/v2/client-helpers.ts';
 import type { MergeAnswer, MergeOptions as MergeBody } from '../../api/v2/merges.ts';
 import { type CliContext, openProject, type ProjectOptions, projectCommand, show } from '../client/context.ts';
@@ -48,7 +48,7 @@ interface MergeOptions extends SharedOptions {
   readonly schemaOnly: boolean;
 }
 
-interface PickOptions extends SharedOptions {
+interface CherryPickOptions extends SharedOptions {
   readonly table: readonly string[];
   readonly key: readonly string[];
   readonly where?: string;
@@ -99,7 +99,7 @@ keeps its connection strings and passwords.`,
   ],
 };
 
-const PICK_HELP: CommandHelp = {
+const CHERRY_PICK_HELP: CommandHelp = {
   notes: `
 The schema and all other rows are not changed. Write a multicolumn key as
 comma-separated values or as a JSON array.`,
@@ -139,17 +139,17 @@ export function mergeCommand(context: CliContext): Command {
     });
 }
 
-export function pickCommand(context: CliContext): Command {
+export function cherryPickCommand(context: CliContext): Command {
   const command = projectCommand(
     'cherry-pick',
     'merge selected tables or rows of a branch into another branch',
-    PICK_HELP,
+    CHERRY_PICK_HELP,
   );
   return withSharedOptions(command, 'the only database')
     .option('--table <name>', 'table to merge, as name or schema.name (repeatable)', collect, [])
     .option('--key <value>', 'merge only the row with this key (repeatable)', collect, [])
     .option('--where <condition>', 'merge only rows that match this SQL condition')
-    .action(async (wanted: string, options: PickOptions) => {
+    .action(async (wanted: string, options: CherryPickOptions) => {
       if (options.table.length === 0)
         throw new CliError('--table is required: specify the table to cherry-pick from', 2);
       if ((options.key.length > 0 || options.where !== undefined) && options.table.length > 1) {
@@ -260,7 +260,7 @@ async function merge(
     ...(file && { default_rules: file.rules }),
     ...resolutions,
   };
-  const verb = 'undo' in more ? 'undo' : 'cherry_pick' in more ? 'pick' : 'merge';
+  const verb = 'undo' in more ? 'undo' : 'cherry_pick' in more ? 'cherryPick' : 'merge';
   const told = { from: branch.name, into: target.name, verb, ...options } as const;
   const fileNotes =
     file === undefined ? [] : [`read ${formatCount(Object.keys(file.rules).length, 'rule')} from ${file.path}`];
@@ -312,7 +312,7 @@ export function parseWait(text: string): number {
   throw new InvalidArgumentError(`It must be a duration of ${MERGE_WAIT_MS_MIN}ms or more, in ms, s or min.`);
 }
 
-function parseResolution(text: string): [string, Settlement] {
+function parseResolution(text: string): [string, Resolution] {
   const [, id, side] = /^([0-9a-f]+)=(.+)$/s.exec(text) ?? [];
   const invalid = `invalid --resolve ${JSON.stringify(text)}`;
   if (id === undefined) {

@@ -67,7 +67,7 @@ export function CreateBranch(props: CreateBranchProps) {
   const [name, setName] = useState('');
   const at = pointOf(props);
   // Disjoint sequences default to off for a branch of a past state, which is meant to reproduce that state exactly.
-  const [wantsApart, setWantsApart] = useState(at === undefined);
+  const [wantsDisjoint, setWantsDisjoint] = useState(at === undefined);
   const { canOnBranch } = useAccess();
   const mayCopy = canOnBranch('branch.copy', branch);
   const mayMask =
@@ -81,7 +81,7 @@ export function CreateBranch(props: CreateBranchProps) {
   const [wanted, setWanted] = useState<Contents>();
   const contents = offered.find((each) => each === (wanted ?? preferred)) ?? offered[0]!;
   const isSchemaOnly = contents === 'schema';
-  const isApart = wantsApart && allows(branch, 'disjoint_sequences') && !isSchemaOnly;
+  const isDisjoint = wantsDisjoint && allows(branch, 'disjoint_sequences') && !isSchemaOnly;
   const restrictedRows = useRestrictedRows(isSchemaOnly ? undefined : branch, undefined);
   const create = async (closed: AbortSignal) => {
     const { branch: created } = await api.request('POST /projects/:project/branches', {
@@ -90,7 +90,7 @@ export function CreateBranch(props: CreateBranchProps) {
         branch: {
           parent_id: branch.id,
           ...restrictedRows.fields,
-          ...(isSchemaOnly ? { init_source: 'schema-only' } : { disjoint_sequences: isApart }),
+          ...(isSchemaOnly ? { init_source: 'schema-only' } : { disjoint_sequences: isDisjoint }),
           ...(name === '' ? {} : { name }),
           ...(at === undefined ? {} : { [lsn === undefined ? 'parent_timestamp' : 'parent_lsn']: at }),
         },
@@ -135,7 +135,7 @@ export function CreateBranch(props: CreateBranchProps) {
       command={[
         ...words,
         ...(at === undefined ? [] : ['--at', at]),
-        ...(isApart ? ['--disjoint-sequences'] : []),
+        ...(isDisjoint ? ['--disjoint-sequences'] : []),
         ...(isSchemaOnly ? ['--schema-only'] : []),
         ...restrictedRows.words,
       ]}
@@ -158,8 +158,9 @@ export function CreateBranch(props: CreateBranchProps) {
       <TextField label="Name" value={name} onChange={setName} placeholder="Generated if left empty" />
       {allows(branch, 'disjoint_sequences') && !isSchemaOnly && (
         <label class="check">
-          <input type="checkbox" checked={isApart} onChange={() => setWantsApart(!isApart)} /> Use disjoint sequence
-          ranges: sequences continue far ahead of those in {branch.name}, so new rows from both branches can be merged
+          <input type="checkbox" checked={isDisjoint} onChange={() => setWantsDisjoint(!isDisjoint)} /> Use disjoint
+          sequence ranges: sequences continue far ahead of those in {branch.name}, so new rows from both branches can be
+          merged
         </label>
       )}
       {restrictedRows.view}

@@ -24,7 +24,7 @@ interface EndingProps {
   readonly onClose: () => void;
 }
 
-const DIALOGS = { cutover: CutoverDialog, unfollow: UnfollowDialog, copy: CopyDialog };
+const DIALOGS = { cutover: CutoverDialog, stop: StopDialog, copy: CopyDialog };
 
 /**
  * The buttons and dialogs that end following. The view stays after following has ended, to show what Strata could not
@@ -49,7 +49,7 @@ export function useFollowEnding(branch: Branch) {
         </button>
       )}
       {follow.copied_at !== undefined && (
-        <button type="button" onClick={() => setKind('unfollow')}>
+        <button type="button" onClick={() => setKind('stop')}>
           Stop following…
         </button>
       )}
@@ -130,7 +130,7 @@ function CutoverDialog({ follow, onEnded, onClose }: EndingProps) {
   );
 }
 
-function UnfollowDialog({ follow, onEnded, onClose }: EndingProps) {
+function StopDialog({ follow, onEnded, onClose }: EndingProps) {
   const { project_id: project, project_name: name, source } = follow;
   const stop = async () => onEnded(await api.request('DELETE /projects/:project/follow', { project }));
   return (

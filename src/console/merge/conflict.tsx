@@ -1,7 +1,7 @@
 /** One conflict: its three versions side by side, and the ways to resolve it. */
 import { useId, useState } from 'preact/hooks';
 import { ABBREVIATION_MARK } from '../../api/merge/abbreviation-mark.ts';
-import type { MergeConflictKind, MergeSide, Settlement } from '../../api/row-comparison.ts';
+import type { MergeConflictKind, MergeSide, Resolution } from '../../api/row-comparison.ts';
 import type { ConflictAnswer } from '../../api/v2/merges.ts';
 import { cellOf, differingColumns, parseRow } from './differences.ts';
 import type { Review } from './merge-request.ts';
@@ -40,7 +40,7 @@ interface ConflictProps {
   readonly review: Review;
   readonly conflict: ConflictAnswer;
   readonly tableName: string;
-  readonly resolution: Settlement | undefined;
+  readonly resolution: Resolution | undefined;
   /**
    * True if the conflict is resolved by the user's general preference for the source or the target, not by a choice of
    * its own.
@@ -52,7 +52,7 @@ interface ConflictProps {
   readonly rule: string | undefined;
   /** The error about the conflict's custom value, if it is invalid. */
   readonly error: string | undefined;
-  readonly onResolve: (resolution: Settlement | null) => void;
+  readonly onResolve: (resolution: Resolution | null) => void;
 }
 
 export function Conflict(props: ConflictProps) {

@@ -5,7 +5,7 @@
  * into the next one. Each preview reads the source's head, so it can bring changes that the reviewer has not seen.
  */
 import { useEffect, useRef, useState } from 'preact/hooks';
-import type { Settlement } from '../../api/row-comparison.ts';
+import type { Resolution } from '../../api/row-comparison.ts';
 import type { MergeAnswer } from '../../api/v2/merges.ts';
 import { ApiError } from '../api.ts';
 import { type Choices, findSourceChange, requestMerge, type Review, type SourceChange } from './merge-request.ts';
@@ -14,12 +14,11 @@ import { type Choices, findSourceChange, requestMerge, type Review, type SourceC
 const INVALID_RESOLUTION = /^conflict (\w+) was resolved with (.*?)(?:: resolve it again)?$/s;
 
 /** A conflict's resolution. Null clears it. */
-type Resolution = Settlement | null;
 
 interface Decisions {
   readonly choices: Choices;
   /** Conflict resolutions, in the order in which the reviewer made them. */
-  readonly resolutions: readonly (readonly [conflictId: string, Resolution])[];
+  readonly resolutions: readonly (readonly [conflictId: string, Resolution | null])[];
   readonly failure?: unknown;
 }
 
@@ -48,11 +47,11 @@ export interface Preview {
   readonly failure: unknown;
   readonly isLoading: boolean;
   /** The conflict resolutions that the latest merge preview (`answer`) does not reflect yet, keyed by conflict ID. */
-  readonly pending: Readonly<Record<string, Resolution>>;
+  readonly pending: Readonly<Record<string, Resolution | null>>;
   /** Set when the source branch changed between two merge previews, until the reviewer acknowledges it. */
   readonly sourceChange: SourceChange | undefined;
   readonly choose: (choices: Choices) => void;
-  readonly resolve: (conflictId: string, resolution: Resolution) => void;
+  readonly resolve: (conflictId: string, resolution: Resolution | null) => void;
   readonly refresh: (failure?: unknown) => void;
   readonly acknowledge: () => void;
 }

@@ -5,7 +5,7 @@
 import { expressionBuilder, type NotNull } from 'kysely';
 import type { BranchPoint } from '../../api/control.ts';
 import { RETENTION_MS } from '../../api/settings/retention.ts';
-import type { CommitPoint, Counterparts, RememberedTable, Settlement } from '../../api/row-comparison.ts';
+import type { CommitPoint, Counterparts, RememberedTable, Resolution } from '../../api/row-comparison.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { Condition } from '../metadata/conditions.ts';
 import { db, lit } from '../metadata/query.ts';
@@ -414,7 +414,7 @@ export function resolvedConflicts(
   metadata: Metadata,
   { source, branch }: MergedPair,
   resolver: string,
-): ReadonlyMap<string, Settlement> {
+): ReadonlyMap<string, Resolution> {
   const rows = metadata.all(
     db
       .selectFrom('settled_conflicts')
@@ -424,7 +424,7 @@ export function resolvedConflicts(
   return new Map(
     rows.flatMap(({ conflict_id: stored, settlement }) => {
       const id = stored.slice(stored.indexOf(' ') + 1);
-      return stored === storedId(resolver, id) ? [[id, JSON.parse(settlement) as Settlement] as const] : [];
+      return stored === storedId(resolver, id) ? [[id, JSON.parse(settlement) as Resolution] as const] : [];
     }),
   );
 }
@@ -438,19 +438,19 @@ export function resolveConflicts(
   metadata: Metadata,
   { source, branch }: MergedPair,
   resolver: string,
-  settlements: Readonly<Record<string, Settlement | null>>,
+  resolutions: Readonly<Record<string, Resolution | null>>,
 ): void {
   metadata.transaction(() => {
-    for (const [conflictId, settlement] of Object.entries(settlements)) {
+    for (const [conflictId, resolution] of Object.entries(resolutions)) {
       // Skip a conflict ID that contains a space, as no real one does. A stored ID is the resolver's name, a space and
       // the conflict ID. With an empty resolver name, this ID could therefore pass for another resolver's.
       if (conflictId.includes(' ')) continue;
       const [from, into, id] = [source.timeline_id, branch.timeline_id, storedId(resolver, conflictId)];
       metadata.run(db.deleteFrom('settled_conflicts').where(isBetween(from, into)).where('conflict_id', '=', id));
-      if (settlement === null) continue;
+      if (resolution === null) continue;
       metadata.insert('settled_conflicts', {
         ...{ from_timeline_id: from, into_timeline_id: into, conflict_id: id },
-        settlement: JSON.stringify(settlement),
+        settlement: JSON.stringify(resolution),
       });
     }
   });

@@ -60,7 +60,8 @@ function cherryPicksOf(graph: MergeGraph, { source, branch }: MergedPair): Earli
   const [theirs, ours] = [graph.pastOf(headOf(source)), graph.pastOf(headOf(branch))];
   return graph.merges.flatMap((merge) => {
     const isInOurs = hasMerge(ours, merge);
-    if (!merge.isPick || isInOurs === hasMerge(theirs, merge) || !isIn(isInOurs ? theirs : ours, merge.from)) return [];
+    if (!merge.isCherryPick || isInOurs === hasMerge(theirs, merge) || !isIn(isInOurs ? theirs : ours, merge.from))
+      return [];
     return [{ merge, side: isInOurs ? 'ours' : 'theirs' } as const];
   });
 }
@@ -83,7 +84,7 @@ export function renumberingsOf(
   const merges = graph.merges.filter(({ hasRenumbered, sequence }) => hasRenumbered && sequence < until);
   if (merges.length === 0) return [];
   const [theirs, ours] = [source, branch].map((each) => ({
-    all: graph.contentsOf(headOf(each), ({ isPick, sequence }) => !isPick && sequence < until),
+    all: graph.contentsOf(headOf(each), ({ isCherryPick, sequence }) => !isCherryPick && sequence < until),
     past: graph.pastOf(headOf(each)),
   }));
   return merges.flatMap((merge): EarlierMerge[] => {

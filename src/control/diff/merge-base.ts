@@ -52,7 +52,7 @@ export async function findBase(
   // gave some of them new IDs, in the source or the target, and the mapping from old to new IDs is not available.
   const isRenumbered = ({ point }: Candidate): boolean => {
     const translated = new Set(renumberingsOf(graph, pair, point).map(({ merge }) => merge));
-    const inBase = graph.contentsOf(point, ({ isPick }) => !isPick);
+    const inBase = graph.contentsOf(point, ({ isCherryPick }) => !isCherryPick);
     const others = graph.merges.filter(
       (each) => each.hasRenumbered && each.undone === undefined && !translated.has(each) && !isIn(inBase, each.into),
     );

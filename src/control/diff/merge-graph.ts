@@ -17,7 +17,7 @@ export interface Merge {
   readonly into: BranchPoint;
   /** The point in the target at which the merge was undone. Undefined if it was not undone. */
   readonly undone: BranchPoint | undefined;
-  readonly isPick: boolean;
+  readonly isCherryPick: boolean;
   readonly hasRenumbered: boolean;
   /** True if the metadata records which rows the merge cherry-picked or renumbered (`remembered` is not null). */
   readonly isRemembered: boolean;
@@ -105,7 +105,7 @@ export class MergeGraph {
       if (row.before_lsn === 0) this.#origins.set(timelineId, from);
       else {
         merges.push({
-          ...{ sequence, from, into: { timelineId, lsn: endOf(row) }, isPick: row.is_partial === 1 },
+          ...{ sequence, from, into: { timelineId, lsn: endOf(row) }, isCherryPick: row.is_partial === 1 },
           undone: undoneLsn === null ? undefined : { timelineId, lsn: undoneLsn },
           ...{ hasRenumbered: row.has_renumbered === 1, isRemembered: row.has_renumbered !== null },
         });
@@ -140,7 +140,9 @@ export class MergeGraph {
   /** Returns how much of a replaced timeline its branch still has, or has merged back. */
   #keptLsn({ timelineId, successors }: ReplacedTimeline, merges: readonly Merge[]): Lsn {
     const past = this.pastOf({ timelineId: successors.at(-1)!, lsn: Infinity });
-    const back = merges.filter((each) => each.from.timelineId === timelineId && !each.isPick && hasMerge(past, each));
+    const back = merges.filter(
+      (each) => each.from.timelineId === timelineId && !each.isCherryPick && hasMerge(past, each),
+    );
     const direct = back.filter(({ into }) => successors.includes(into.timelineId));
     return Math.max(past.get(timelineId) ?? 0, ...direct.map(({ from }) => from.lsn));
   }
@@ -183,7 +185,7 @@ export class MergeGraph {
    * Returns true if the merge brought everything in its source state into the target. That is false for a cherry-pick,
    * and for a merge that carried changes that were later undone.
    */
-  readonly isWhole = (merge: Merge): boolean => !merge.isPick && !this.hasUndone(merge);
+  readonly isWhole = (merge: Merge): boolean => !merge.isCherryPick && !this.hasUndone(merge);
 
   /**
    * Returns true if the point is after its timeline's branch point, and so can include writes that the ancestor lacks.
@@ -211,7 +213,7 @@ export class MergeGraph {
     let all: Contents | undefined;
     return (merge) =>
       counts(merge) &&
-      (merge.undone === undefined || !isIn((all ??= this.#reach(start, (each) => !each.isPick)), merge.undone));
+      (merge.undone === undefined || !isIn((all ??= this.#reach(start, (each) => !each.isCherryPick)), merge.undone));
   }
 
   #reach(start: BranchPoint, counts: (merge: Merge) => boolean): Contents {

@@ -303,7 +303,7 @@ export class Follows {
    * Ends following without verification, and makes the branch writable. If the first copy is incomplete, it is
    * cancelled instead. After a cutover, it ends the watch for later writes.
    */
-  async unfollow(projectId: string): Promise<{ left: Leftover[]; isProjectDeleted: boolean }> {
+  async stopFollowing(projectId: string): Promise<{ left: Leftover[]; isProjectDeleted: boolean }> {
     const last = this.get(projectId);
     if (needsAttention(last)) {
       await this.readLateWrites(projectId);

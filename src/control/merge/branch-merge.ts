@@ -114,7 +114,7 @@ export function conflictMessage(merged: BranchMerge): string {
 export function notesOnUnknown({ databases }: BranchMerge, resolve: MergeOptions['resolve'] = {}): string[] {
   const met = new Set(databases.flatMap(({ settledIds = [] }) => settledIds));
   return Object.entries(resolve)
-    .filter(([id, settlement]) => settlement !== null && !met.has(id))
+    .filter(([id, resolution]) => resolution !== null && !met.has(id))
     .map(([id]) => `conflict ${id} was not found: the id of a conflict changes when its values change`);
 }
 

@@ -1,6 +1,6 @@
 /** The dependencies and result types that merges and fast-forwards share. */
 import type { Job } from '../../api/jobs/job.ts';
-import type { MergeOutcome, RowMerge, Settlement } from '../../api/row-comparison.ts';
+import type { MergeOutcome, Resolution, RowMerge } from '../../api/row-comparison.ts';
 import type { MergeOptions } from '../../api/v2/merges.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { CommitRange } from '../history/resolve-commits.ts';
@@ -43,7 +43,7 @@ export interface Approval {
   readonly requestId: string;
   readonly sourceLsn: Lsn;
   /** The reviewed conflict resolutions, by conflict ID. The merge uses them instead of the stored resolutions. */
-  readonly resolutions: ReadonlyMap<string, Settlement>;
+  readonly resolutions: ReadonlyMap<string, Resolution>;
   /** Rejects if the merge must not commit. Called after a rehearsal on a copy of the target, and before the commit. */
   verify(outcomes: readonly MergedDatabase[]): Promise<void>;
 }
@@ -54,7 +54,7 @@ export interface BranchMerge {
   /** The branch's head when the merge began. */
   readonly lsn: Lsn;
   /** The conflict resolutions that were available to the merge, by conflict ID. */
-  readonly resolutions?: ReadonlyMap<string, Settlement>;
+  readonly resolutions?: ReadonlyMap<string, Resolution>;
   /** The ID of the merge's operation. Absent for a preview, which is not an operation. */
   readonly operationId?: string;
   /** Whether a fast-forward would succeed instead. Set only if the merge has conflicts. */

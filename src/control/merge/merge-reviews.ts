@@ -9,7 +9,7 @@
  */
 import { hash } from 'node:crypto';
 import { ON_SHARDS } from '../../api/access/branch-rules.ts';
-import type { MergeOutcome, Settlement } from '../../api/row-comparison.ts';
+import type { MergeOutcome, Resolution } from '../../api/row-comparison.ts';
 import type { ApprovalOptions, ReviewAnswer, ReviewOptions } from '../../api/v2/merges.ts';
 import { StrataError } from '../../base/errors.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
@@ -54,7 +54,7 @@ export interface ReviewBasis {
 export type Approvable = Pick<ReviewAnswer, 'review_id' | 'needs_confirmation'>;
 
 interface Review extends ReviewBasis {
-  readonly resolutions: readonly (readonly [conflictId: string, Settlement])[];
+  readonly resolutions: readonly (readonly [conflictId: string, Resolution])[];
   readonly digest: string;
 }
 

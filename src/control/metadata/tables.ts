@@ -302,7 +302,7 @@ interface SettledConflictsTable {
   readonly into_timeline_id: string;
   /** `<name of who resolved the conflict> <conflict ID>`, or only the ID if that name is empty (merge-records.ts). */
   readonly conflict_id: string;
-  /** The conflict's resolution: a `Settlement` as JSON. */
+  /** The conflict's resolution: a `Resolution` as JSON. */
   readonly settlement: string;
 }
 

@@ -6,7 +6,7 @@ import {
   type MergeConflict,
   type MergeSide,
   type ResolvedConflict,
-  type Settlement,
+  type Resolution,
 } from '../../api/row-comparison.ts';
 import { tunable } from '../../base/process/tunable.ts';
 import type { ConflictMessage } from './conflict-messages.ts';
@@ -44,11 +44,11 @@ export class Conflicts {
   /** The IDs of the stored resolutions that matched a conflict (`MergeOutcome.settledIds`). */
   readonly settledIds = new Set<string>();
   /** The latest conflicts that were resolved against the target, by ID. The earlier ones are in `#digest`. */
-  readonly #overwritten = new Map<string, Settlement>();
+  readonly #overwritten = new Map<string, Resolution>();
   readonly #doubts: Doubt[] = [];
   readonly #digest = new SetDigest();
   readonly #resolved = new Map<string, ResolvedConflict>();
-  readonly #settled: ReadonlyMap<string, Settlement>;
+  readonly #resolutions: ReadonlyMap<string, Resolution>;
   readonly #prefer: 'ours' | 'theirs' | undefined;
 
   readonly #scope: readonly string[];
@@ -60,12 +60,12 @@ export class Conflicts {
    * databases get different IDs. `revertName` does the same for different reverts.
    */
   constructor(
-    settled: ReadonlyMap<string, Settlement>,
+    resolutions: ReadonlyMap<string, Resolution>,
     prefer: 'ours' | 'theirs' | undefined,
     database: string | undefined,
     revertName?: string,
   ) {
-    this.#settled = settled;
+    this.#resolutions = resolutions;
     this.#prefer = prefer;
     this.#scope = [database, revertName].filter((each) => each !== undefined);
   }
@@ -115,17 +115,17 @@ export class Conflicts {
     this.all[index] = this.#abbreviated({ ...this.all[index]!, ...explanation });
   }
 
-  resolutionOf(conflict: FoundConflict): Settlement | undefined {
+  resolutionOf(conflict: FoundConflict): Resolution | undefined {
     const id = this.idOf(conflict);
-    if (this.#settled.has(id)) this.settledIds.add(id);
-    const resolution = this.#settled.get(id) ?? (this.#prefer && { take: this.#prefer });
+    if (this.#resolutions.has(id)) this.settledIds.add(id);
+    const resolution = this.#resolutions.get(id) ?? (this.#prefer && { take: this.#prefer });
     if (resolution !== undefined && !('take' in resolution && resolution.take === 'ours')) {
       if (this.#overwritten.size >= CONFLICTS_MAX) this.#digestOverwritten();
       this.#overwritten.set(id, resolution);
     }
     if (resolution !== undefined && this.#resolved.size < LISTED_CONFLICTS_MAX) {
       const { idText: _, ...shown } = conflict;
-      this.#resolved.set(id, this.#abbreviated({ id, ...shown, resolution, isPreferred: !this.#settled.has(id) }));
+      this.#resolved.set(id, this.#abbreviated({ id, ...shown, resolution, isPreferred: !this.#resolutions.has(id) }));
     }
     return resolution;
   }
@@ -168,13 +168,13 @@ export class Conflicts {
 
   /** Returns the chosen side, for a conflict that can be resolved only by taking one of the two sides. */
   sideOf(conflict: FoundConflict): MergeSide | undefined {
-    const settlement = this.resolutionOf(conflict);
-    return settlement !== undefined && 'take' in settlement ? settlement.take : undefined;
+    const resolution = this.resolutionOf(conflict);
+    return resolution !== undefined && 'take' in resolution ? resolution.take : undefined;
   }
 
   /** Returns true if the user resolved this specific conflict, rather than preferring a side in general. */
   isResolvedIndividually(conflict: FoundConflict): boolean {
-    return this.#settled.has(this.idOf(conflict));
+    return this.#resolutions.has(this.idOf(conflict));
   }
 
   /**

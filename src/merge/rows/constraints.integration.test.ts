@@ -7,7 +7,7 @@ import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
-import type { MergeOutcome, Settlement } from '../../api/row-comparison.ts';
+import type { MergeOutcome, Resolution } from '../../api/row-comparison.ts';
 import { mergeDatabases } from '../merge-databases.ts';
 
 interface Case {
@@ -222,7 +222,7 @@ async function merge(name: string, { base, theirs, ours = '', client = '' }: Omi
   const side = (of: string) => ({ databases: [name], open: () => postgres.connect(`${name}_${of}`) });
   const merged = {
     ...{ database: name, comparison: { changed: 'nobody knows', isBase: true }, isTargetOfBase: true },
-    ...{ settled: new Map<string, Settlement>(), rules: new Map(), base: side('base'), theirs: side('theirs') },
+    ...{ settled: new Map<string, Resolution>(), rules: new Map(), base: side('base'), theirs: side('theirs') },
   };
   const other = await postgres.connect(`${name}_ours`);
   await other.query(`BEGIN; ${client}`);

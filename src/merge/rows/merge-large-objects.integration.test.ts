@@ -7,7 +7,7 @@ import { acceptingDoubts } from '../testing/accepted-doubts.test-data.ts';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { scaled } from '../../../test/extent.ts';
 import { testsVersion, VanillaPostgres } from '../../../test/harness/vanilla.ts';
-import type { MergeOutcome, RowChange, RowMerge, Settlement } from '../../api/row-comparison.ts';
+import type { MergeOutcome, RowChange, Resolution, RowMerge } from '../../api/row-comparison.ts';
 import { PG_VERSIONS } from '../../postgres/version.ts';
 import { compareDatabases } from '../diff/compare-databases.ts';
 import { mergeDatabases } from '../merge-databases.ts';
@@ -37,7 +37,7 @@ const comparison = { changed: 'nobody knows', isBase: true };
 
 async function merge(name: string, options: Partial<RowMerge> = {}): Promise<MergeOutcome> {
   const merged = {
-    ...{ database: name, comparison, isTargetOfBase: true, settled: new Map<string, Settlement>(), rules: new Map() },
+    ...{ database: name, comparison, isTargetOfBase: true, settled: new Map<string, Resolution>(), rules: new Map() },
     ...{ base: sideOf(name, 'base'), theirs: sideOf(name, 'theirs'), ...options },
   };
   return (await mergeDatabases(sideOf(name, 'ours'), [merged], { isPreview: false, willCommit: () => {} }))[0]!;

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
-import type { Settlement } from '../../api/row-comparison.ts';
+import type { Resolution } from '../../api/row-comparison.ts';
 import { mergeDatabases } from '../merge-databases.ts';
 
 /** A test case. In its SQL, `@` stands for the name of the case's table. */
@@ -101,7 +101,7 @@ test("if a migration replaces a column's sequence, a merge or undo reuses none o
   const merge = async (base: string, theirs: string, ours: string, more = {}): Promise<void> => {
     const merged = {
       ...{ database: 'rows', comparison: { changed: 'nobody knows', isBase: true }, isTargetOfBase: true, ...more },
-      ...{ settled: new Map<string, Settlement>(), rules: new Map(), base: side(base), theirs: side(theirs) },
+      ...{ settled: new Map<string, Resolution>(), rules: new Map(), base: side(base), theirs: side(theirs) },
     };
     const [outcome] = await mergeDatabases(side(ours), [merged], { isPreview: false, willCommit: () => {} });
     assert.deepEqual(outcome!.conflicts, []);

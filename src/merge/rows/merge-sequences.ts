@@ -148,8 +148,8 @@ export async function mergeSequences(
           `the source branch is at ${after.lastValue}`,
       );
     } else {
-      const isApart = steps === undefined ? 'false' : hasRoomFor(`s.last_value + ${Math.abs(steps)} * ${STEP}`);
-      statements.push(`${toFurther(sequence, after)} AND NOT ${isApart}`);
+      const isDisjoint = steps === undefined ? 'false' : hasRoomFor(`s.last_value + ${Math.abs(steps)} * ${STEP}`);
+      statements.push(`${toFurther(sequence, after)} AND NOT ${isDisjoint}`);
       if (isUndo !== true && comparison.isBase && (await isSetBack(theirs, sequence, before, after))) {
         notes.push(
           `${schema}.${name}: the source branch set the sequence back to ${after.lastValue}, which is not merged: ` +

@@ -13,7 +13,7 @@ import type {
   MergeRule,
   MergeSide,
   RowChange,
-  Settlement,
+  Resolution,
 } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { ownRows } from '../../postgres/sql-text.ts';
@@ -495,10 +495,10 @@ export class TableMerge {
     for (const { kind, column, why: cause } of conflicts) {
       const why = cause ?? (column === undefined ? undefined : this.#rules.get(column)?.whyUnsure);
       const conflict = this.#told.describe(kind, change.source ?? change, ours, column, why);
-      const settlement = this.#conflicts.resolutionOf(conflict);
-      if (settlement === undefined) left.push(conflict);
-      else if (column !== undefined) rules.set(column, this.#ruleBy(settlement, conflict, column));
-      else if ('take' in settlement) prefer = settlement.take;
+      const resolution = this.#conflicts.resolutionOf(conflict);
+      if (resolution === undefined) left.push(conflict);
+      else if (column !== undefined) rules.set(column, this.#ruleBy(resolution, conflict, column));
+      else if ('take' in resolution) prefer = resolution.take;
       else left.push(conflict);
     }
     return left.length > 0
@@ -506,19 +506,19 @@ export class TableMerge {
       : { action: decide(change, ours, { prefer, rules }).action, conflicts: [] };
   }
 
-  #ruleBy(settlement: Settlement, conflict: FoundConflict, column: number): CellRule {
-    if ('value' in settlement) {
-      this.#told.recordResolvedValue(conflict, this.#columnAt(column)!, settlement.value);
-      return this.#ruleFor(column, settlement);
+  #ruleBy(resolution: Resolution, conflict: FoundConflict, column: number): CellRule {
+    if ('value' in resolution) {
+      this.#told.recordResolvedValue(conflict, this.#columnAt(column)!, resolution.value);
+      return this.#ruleFor(column, resolution);
     }
     // With the `json` merge rule, `--ours` or `--theirs` decides only the JSON keys that both sides changed, not the
     // whole value.
     const rule = this.#rules.get(column);
     const isByKey = rule?.rule === 'json' && !this.#conflicts.isResolvedIndividually(conflict);
-    return isByKey ? { ...rule, prefer: settlement.take } : this.#ruleFor(column, settlement);
+    return isByKey ? { ...rule, prefer: resolution.take } : this.#ruleFor(column, resolution);
   }
 
-  #ruleFor(column: number, rule: ColumnRule | Settlement): CellRule {
+  #ruleFor(column: number, rule: ColumnRule | Resolution): CellRule {
     const { name, bareType, collation } = this.#target.columns[this.#places[column]!]!;
     if (rule === 'sum' && !SUMMED_AS.has(bareType)) {
       throw new StrataError(

@@ -40,7 +40,7 @@ export class TableConflicts {
   /** The size of the rows in each of the two. Rows beyond one batch get no explanation. */
   readonly #characters = { gone: 0, notUnique: 0 };
   readonly #advice: string | undefined;
-  readonly #settled: { readonly id: string; readonly column: Column; readonly value: string | null }[] = [];
+  readonly #resolvedValues: { readonly id: string; readonly column: Column; readonly value: string | null }[] = [];
 
   constructor(
     sides: { readonly base: Client; readonly ours: Client },
@@ -113,7 +113,7 @@ export class TableConflicts {
   }
 
   recordResolvedValue(conflict: FoundConflict, column: Column, value: string | null): void {
-    this.#settled.push({ id: this.#conflicts.idOf(conflict), column, value });
+    this.#resolvedValues.push({ id: this.#conflicts.idOf(conflict), column, value });
   }
 
   /**
@@ -121,7 +121,7 @@ export class TableConflicts {
    * before the write lets the error name the conflict, which Postgres' own error would not do.
    */
   async checkResolvedValues(): Promise<void> {
-    for (const { id, column, value } of this.#settled.splice(0)) {
+    for (const { id, column, value } of this.#resolvedValues.splice(0)) {
       await this.#sides.ours.query(`SELECT ${literal(value)}::${column.bareType}`).catch((error: DatabaseError) => {
         if (!IS_DATA_EXCEPTION.test(error.code ?? '')) throw error;
         const message =

@@ -5,7 +5,7 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
-import type { MergeEnd, MergeOutcome, RowMerge, Settlement } from '../../api/row-comparison.ts';
+import type { MergeEnd, MergeOutcome, Resolution, RowMerge } from '../../api/row-comparison.ts';
 import { mergeDatabases } from '../merge-databases.ts';
 
 const SCHEMA = `
@@ -54,7 +54,7 @@ async function merge(name: string, { isPreview = false, ...options }: Options = 
   const side = (of: string) => ({ databases: [name], open: () => postgres.connect(`${name}_${of}`) });
   const merged = {
     ...{ database: name, comparison: { changed: 'nobody knows', isBase: true }, isTargetOfBase: true },
-    ...{ settled: new Map<string, Settlement>(), rules: new Map(), base: side('base'), theirs: side('theirs') },
+    ...{ settled: new Map<string, Resolution>(), rules: new Map(), base: side('base'), theirs: side('theirs') },
     ...options,
   };
   return (await mergeDatabases(side('ours'), [merged], { isPreview, willCommit: () => {} }))[0]!;

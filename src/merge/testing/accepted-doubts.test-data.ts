@@ -1,5 +1,5 @@
 /** Lets a test merge changes about which a merge asks first. */
-import type { MergeConflict, Settlement } from '../../api/row-comparison.ts';
+import type { MergeConflict, Resolution } from '../../api/row-comparison.ts';
 
 interface Outcome {
   readonly conflicts: readonly Pick<MergeConflict, 'id' | 'kind' | 'sides'>[];
@@ -10,11 +10,11 @@ interface Outcome {
  * `theirs`, or else with its only side. Returns the last outcome, with those conflicts as `accepted`.
  */
 export async function acceptingDoubts<T extends Outcome>(
-  merge: (settled: ReadonlyMap<string, Settlement>) => Promise<T>,
+  merge: (settled: ReadonlyMap<string, Resolution>) => Promise<T>,
   accepts = (conflict: T['conflicts'][number]): boolean => conflict.kind === 'unproven',
 ): Promise<T & { readonly accepted: readonly T['conflicts'][number][] }> {
   const accepted: T['conflicts'][number][] = [];
-  for (const settled = new Map<string, Settlement>(); ;) {
+  for (const settled = new Map<string, Resolution>(); ;) {
     const outcome = await merge(settled);
     const open = outcome.conflicts.filter((each) => accepts(each) && each.sides.length > 0 && !settled.has(each.id));
     if (open.length === 0) return { ...outcome, accepted };

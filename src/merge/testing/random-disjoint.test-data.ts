@@ -17,7 +17,7 @@ export interface DisjointSchema extends RandomSchema {
   readonly all: readonly string[];
 }
 
-interface ApartTable {
+interface DisjointTable {
   readonly name: string;
   /** SQL for the value of each key column, by name. `%` stands for the row's number. */
   readonly key: Readonly<Record<string, string>>;
@@ -37,8 +37,8 @@ const ROWS = 12;
 
 export function disjointSchema(seed: number): DisjointSchema {
   const dice = new Dice(seed);
-  const tables: ApartTable[] = [];
-  for (let count = 1 + dice.roll(2); tables.length < count;) tables.push(apartTable(dice, tables));
+  const tables: DisjointTable[] = [];
+  for (let count = 1 + dice.roll(2); tables.length < count;) tables.push(disjointTable(dice, tables));
   const base = tables.flatMap((table) => makeTable(dice, table));
   const sides = SIDES.map((side) => new Side(dice, side, tables));
   const changes = sides.map((side) => side.change(2 + dice.roll(6)));
@@ -52,7 +52,7 @@ export function disjointSchema(seed: number): DisjointSchema {
   return { name, base: [`CREATE SCHEMA ${name}`, ...base], changes, later, all };
 }
 
-function apartTable(dice: Dice, others: readonly ApartTable[]): ApartTable {
+function disjointTable(dice: Dice, others: readonly DisjointTable[]): DisjointTable {
   const key = Object.fromEntries(dice.one(KEYS).map(({ name, type }) => [name, type === 'int' ? '%' : "'key %'"]));
   const parent = others.find((table) => 'id' in table.key)?.name;
   const isPartitioned = 'id' in key && dice.roll(4) === 0;
@@ -60,7 +60,7 @@ function apartTable(dice: Dice, others: readonly ApartTable[]): ApartTable {
   return { name: `t${others.length}`, key, types, isPartitioned, parent, keeper: dice.roll(SIDES.length) };
 }
 
-function makeTable(dice: Dice, table: ApartTable): string[] {
+function makeTable(dice: Dice, table: DisjointTable): string[] {
   const { name, key, types, isPartitioned, parent } = table;
   const isDeferrable = dice.roll(2) === 0;
   const lines = [
@@ -89,7 +89,7 @@ function makeTable(dice: Dice, table: ApartTable): string[] {
  * another references. An initial row references the parent row with the same number, which the same branch owns. A new
  * row references a shared row, which is never deleted.
  */
-function insert(dice: Dice, { name, key, types, parent }: ApartTable, numbers: readonly number[]): string {
+function insert(dice: Dice, { name, key, types, parent }: DisjointTable, numbers: readonly number[]): string {
   const columns = [...Object.keys(key), ...SIDES.map((side) => `${name}_c${side}`), 'n', 'narrow', 'place'];
   const rows = numbers.map((n) => [
     ...Object.values(key).map((value) => value.replace('%', String(n))),
@@ -103,7 +103,7 @@ function insert(dice: Dice, { name, key, types, parent }: ApartTable, numbers: r
   );
 }
 
-function hasKey({ key }: ApartTable): boolean {
+function hasKey({ key }: DisjointTable): boolean {
   return Object.keys(key).length > 0;
 }
 
@@ -116,12 +116,12 @@ class Side {
   readonly renames: string[] = [];
   readonly #dice: Dice;
   readonly #side: number;
-  readonly #tables: readonly ApartTable[];
+  readonly #tables: readonly DisjointTable[];
   readonly #names = new Map<string, string>();
   /** The next number for a new row or a new object's name. */
   #next: number;
 
-  constructor(dice: Dice, side: number, tables: readonly ApartTable[]) {
+  constructor(dice: Dice, side: number, tables: readonly DisjointTable[]) {
     this.#dice = dice;
     this.#side = side;
     this.#tables = tables;
@@ -144,7 +144,7 @@ class Side {
     }).flat();
   }
 
-  #rename({ name, keeper }: ApartTable, named: (sql: string) => string): string[] {
+  #rename({ name, keeper }: DisjointTable, named: (sql: string) => string): string[] {
     const isTable = keeper === this.#side && this.#dice.roll(2) === 0;
     // Rename either the table, or one of its columns. The column is the one that the next branch in `SIDES` writes, so
     // that the merge must follow the rename.
@@ -162,7 +162,7 @@ class Side {
     return SHARED_ROWS + this.#side + SIDES.length * this.#dice.roll((ROWS - SHARED_ROWS) / SIDES.length);
   }
 
-  #rowChange(table: ApartTable): string[] {
+  #rowChange(table: DisjointTable): string[] {
     const { name, key, types } = table;
     const dice = this.#dice;
     const [n, other] = [this.#ownRow(), this.#ownRow()];
@@ -191,7 +191,7 @@ class Side {
     }
   }
 
-  #schemaChange(table: ApartTable): string[] {
+  #schemaChange(table: DisjointTable): string[] {
     const { name, keeper } = table;
     const dice = this.#dice;
     const own = `own_${this.#next++}`;

@@ -145,7 +145,7 @@ export class WalRepairer {
     if (answers.length < lists.length) return;
     // Do not verify the WAL on disk in the first repair pass, because the safekeepers are busy just after startup.
     if (this.#passCount++ > 0)
-      this.#corruptionRepairs ??= this.#mend(answers).finally(() => (this.#corruptionRepairs = undefined));
+      this.#corruptionRepairs ??= this.#repairCorruption(answers).finally(() => (this.#corruptionRepairs = undefined));
     await this.#rebuildLost(answers);
     const unequal = unequalTimelines(answers);
     const stuck = unequal.filter(({ timelineId, positions }) => this.#seen.get(timelineId) === positions);
@@ -165,7 +165,7 @@ export class WalRepairer {
    * Verifies and repairs the WAL on each safekeeper's disk. `lists` has each member's timelines, in configuration
    * order.
    */
-  async #mend(lists: readonly (readonly TimelineProgress[])[]): Promise<void> {
+  async #repairCorruption(lists: readonly (readonly TimelineProgress[])[]): Promise<void> {
     const { safekeepers, token, log } = this.#options;
     const members = safekeepers.current.configuration.members.map((nodeId, index) => ({
       nodeId,

@@ -245,7 +245,7 @@ function testLifecycle(method: FollowMethod): void {
     assert.equal(await source.sql('SELECT active FROM pg_replication_slots'), 't');
   });
 
-  void test('unfollow leaves nothing in the source, and the same connection string takes writes', async () => {
+  void test('follow stop leaves nothing in the source, and the same connection string takes writes', async () => {
     const uri = await prod.connectionString('prod');
     const result = await request(platform, 'DELETE /projects/:project/follow', { project: prod.id });
     assert.deepEqual([result.follow.state, result.left_in_source], ['ended', []]);
@@ -253,7 +253,7 @@ function testLifecycle(method: FollowMethod): void {
     assert.equal(await platform.psql(`INSERT INTO orders (item) VALUES ('mine'); ${ITEMS}`, uri), 'a,b,c,d,e,f,g,mine');
   });
 
-  void test('unfollow during the first copy deletes the project', async () => {
+  void test('follow stop during the first copy deletes the project', async () => {
     // The copy cannot finish meanwhile: a logical slot waits for the transaction, and a base backup for a checkpoint.
     const writer = await source.connect();
     await writer.query(`BEGIN; INSERT INTO orders (item) VALUES ('open')`);

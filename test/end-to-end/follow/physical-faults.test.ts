@@ -198,7 +198,7 @@ test('if the promoted standby lacks WAL that the branch has, following stops and
   assert.equal(await child.value('SELECT count(*) FROM events'), '20');
 });
 
-test('an invalidated slot is reported as lost, and unfollow makes the branch writable', slow(), async () => {
+test('an invalidated slot is reported as lost, and follow stop makes the branch writable', slow(), async () => {
   await using source = await FollowedSource.create({ settings: { max_slot_wal_keep_size: '32MB' } });
   await source.sql(`${CREATE}; ${INSERT}`);
   await using follow = await PhysicalFollow.start(api, source.url(), 'lost');

@@ -107,7 +107,7 @@ test('a cutover lists the objects that the branch lacks, and needs --accept-note
   assert.deepEqual(await source.replicationObjects(), []);
 });
 
-test('unfollow reports an undropped slot if it reaches a standby, and later drops it on the primary', async () => {
+test('follow stop reports an undropped slot if it reaches a standby, and later drops it on the primary', async () => {
   await using standby = await standbyOf(source);
   await platform.cli([
     'follow',

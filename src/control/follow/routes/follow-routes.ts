@@ -84,7 +84,7 @@ export function registerFollows({ serve, control }: ApiScope): void {
 
   serve('DELETE /projects/:project/follow', async ({ params }) => {
     const before = current(params.project);
-    const { left, isProjectDeleted } = await follows.unfollow(params.project);
+    const { left, isProjectDeleted } = await follows.stopFollowing(params.project);
     const follow = isProjectDeleted ? { ...before, state: 'ended' as const } : current(params.project);
     return { follow, left_in_source: left, is_project_deleted: isProjectDeleted };
   });
