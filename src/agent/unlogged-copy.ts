@@ -13,12 +13,21 @@ import type { Compute } from '../compute/compute.ts';
 import { actAs, type UserPrivileges } from '../merge/core/user-privileges.ts';
 import { copyOut } from '../pg-tools/copy-out.ts';
 import { runRaw } from '../pg-tools/raw-query.ts';
+import { not, read, sql } from '../postgres/catalog/query.ts';
+import { COLUMN, columns, RELATION, relations } from '../postgres/catalog/relations.ts';
+import { readSequenceStates } from '../postgres/catalog/sequence-states.ts';
 
-const RELATIONS = `SELECT format('%I.%I', nspname, relname) AS name, relkind = 'S' AS "isSequence",
-    (SELECT '(' || string_agg(quote_ident(attname), ', ' ORDER BY attnum) || ')' FROM pg_attribute
-      WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = '') AS columns
-  FROM pg_class AS c JOIN pg_namespace AS n ON n.oid = relnamespace
-  WHERE relkind IN ('r', 'S') AND relpersistence = 'u' AND pg_relation_size(c.oid) > 0 ORDER BY relkind = 'r'`;
+const RELATIONS = relations(
+  {
+    name: RELATION.qualifiedName,
+    isSequence: sql<boolean>(`c.relkind = 'S'`),
+    names: columns(COLUMN.quotedName, { where: not(COLUMN.isGenerated) }).all,
+  },
+  {
+    where: `c.relkind IN ('r', 'S') AND ${RELATION.isUnlogged} AND pg_relation_size(c.oid) > 0`,
+    orderBy: `c.relkind = 'r'`,
+  },
+);
 
 /** Marks a table's foreign keys as unchecked, and selects the statements that check them. */
 const UNCHECK_KEYS = `UPDATE pg_constraint SET convalidated = false
@@ -28,12 +37,6 @@ const UNCHECK_KEYS = `UPDATE pg_constraint SET convalidated = false
 /** These settings make every value the same after it is written as text and read again. */
 const EXACT_TEXT = `SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 3;
   SET lc_monetary = 'C'; SET xmloption = content; SET array_nulls = on; SET statement_timeout = 0`;
-
-interface Relation {
-  readonly name: string;
-  readonly isSequence: boolean;
-  readonly columns: string | null;
-}
 
 export async function copyUnlogged(
   from: Compute,
@@ -56,19 +59,19 @@ export async function copyUnlogged(
 
 async function copyDatabase(from: Client, to: Client, role: string): Promise<void> {
   for (const client of [from, to]) await client.query(EXACT_TEXT);
-  const { rows: relations } = await from.query<Relation>(RELATIONS);
+  const unlogged = await read(from, RELATIONS);
   const checks: string[] = [];
-  for (const { name, isSequence } of relations) {
+  for (const { name, isSequence } of unlogged) {
     if (isSequence) await advanceSequence(from, to, name);
     else checks.push(...(await to.query<{ sql: string }>(UNCHECK_KEYS, [name])).rows.map(({ sql }) => sql));
   }
   await to.query('BEGIN; SET LOCAL session_replication_role = replica');
   await actAs(to, role);
-  for (const { name, columns } of relations.filter(({ isSequence }) => !isSequence)) {
-    const table = `${name} ${columns ?? ''}`;
+  for (const { name, names } of unlogged.filter(({ isSequence }) => !isSequence)) {
+    const table = names.length === 0 ? name : `${name} (${names.join(', ')})`;
     await runRaw(to, Buffer.from(`COPY ${table} FROM STDIN`), copyOut(from, `COPY ${table} TO STDOUT`));
   }
-  for (const sql of checks) await to.query(sql);
+  for (const check of checks) await to.query(check);
   await to.query('COMMIT');
 }
 
@@ -77,10 +80,10 @@ async function advanceSequence(from: Client, to: Client, name: string): Promise<
   const find = 'SELECT seqincrement > 0 AS ascends FROM pg_sequence WHERE seqrelid = to_regclass($1)';
   const [found] = (await to.query<{ ascends: boolean }>(find, [name])).rows;
   if (found === undefined) return;
-  const [state] = (await from.query<{ last_value: string; is_called: boolean }>(`TABLE ${name}`)).rows;
+  const { lastValue, isCalled } = (await readSequenceStates(from, [name])).get(name)!;
   await to.query(`SELECT setval($1, $2, $3) FROM ${name} WHERE last_value ${found.ascends ? '<=' : '>='} $2`, [
     name,
-    state!.last_value,
-    state!.is_called,
+    lastValue,
+    isCalled,
   ]);
 }

@@ -3,6 +3,8 @@ import { isDeepStrictEqual } from 'node:util';
 import type { Client, QueryConfig } from 'pg';
 import { alternativesOf, type DatabaseRules, type MaskRules } from '../../api/masks/rules.ts';
 import { OWN_PATH } from '../../merge/core/owners-path.ts';
+import { pick } from '../../postgres/catalog/query.ts';
+import { CONSTRAINT, constraints, readRelation } from '../../postgres/catalog/relations.ts';
 import { literal, quoteName } from '../../postgres/sql-text.ts';
 import { rejectionOf, USERS_PATH } from '../core/sessions.ts';
 import { blankTest, planWithBlanks } from './blanks.ts';
@@ -15,14 +17,7 @@ import { finderOf, isSameColumn, withOrigins } from './origins.ts';
 import { isRelaxed } from './rule-changes.ts';
 import { withSeeds } from './seed-plan.ts';
 
-/** The columns that are in a foreign key with column $2 of table $1, and have the same name in the referenced table. */
-const KEY_COLUMNS = `SELECT DISTINCT own.attname AS name
-  FROM pg_catalog.pg_constraint
-    JOIN pg_catalog.pg_attribute given ON given.attrelid = conrelid AND given.attnum = ANY (conkey)
-    JOIN pg_catalog.pg_attribute own ON own.attrelid = conrelid AND own.attnum = ANY (conkey)
-    JOIN pg_catalog.pg_attribute other ON other.attrelid = confrelid AND other.attname = own.attname
-      AND other.attnum = confkey[pg_catalog.array_position(conkey, own.attnum)]
-  WHERE contype = 'f' AND conrelid = $1 AND given.attname = $2`;
+const FOREIGN_KEYS = constraints(pick(CONSTRAINT, 'columns', 'targetColumns'), { where: `k.contype = 'f'` }).all;
 const UNDEFINED_COLUMN_OR_TABLE = /^(?:42703|42P01)$/;
 
 export function rulesFor({ databases }: MaskRules, database: string): DatabaseRules {
@@ -114,8 +109,11 @@ export function changedRule(before: DatabasePlan, after: DatabasePlan): string |
 async function keyProblem(source: Client, table: Table, { rule, column, key }: ColumnPlan) {
   const sql = alternativesOf(rule).find((each) => each.kind === 'sql');
   if (key === undefined || sql === undefined) return undefined;
-  const { rows } = await source.query<{ name: string }>(KEY_COLUMNS, [table.oid, column.name]);
-  const shared = table.columns.filter(({ name }) => name !== key.column.name && rows.some((row) => row.name === name));
+  // The expression may read the other columns of a foreign key, if the referenced table has them under the same name.
+  const names = (await readRelation(source, table.oid, FOREIGN_KEYS))
+    .filter(({ columns }) => columns.includes(column.name))
+    .flatMap(({ columns, targetColumns }) => columns.filter((name, at) => name === targetColumns[at]));
+  const shared = table.columns.filter(({ name }) => name !== key.column.name && names.includes(name));
   const row = [key.column, ...shared].map(({ name, type }) => `NULL::${type} AS ${quoteName(name)}`);
   const text = `SELECT (${sql.expression}\n) FROM (SELECT ${row.join(', ')} OFFSET 0) AS key LIMIT 0`;
   const error = await rejectionOf(source, () => source.query({ text, queryMode: 'extended' } as QueryConfig));

@@ -45,7 +45,7 @@ const KEYS = indexes(
   { table: RELATION.oid, hasExpression: INDEX.hasExpression, columns: INDEX.usedColumns },
   {
     where: `${INDEX.isUnique} AND ${INDEX.isValid} AND NOT ${INDEX.isPartial}`,
-    orderBy: `${INDEX.usedColumns}::text[]`,
+    orderBy: INDEX.usedColumns,
   },
 );
 const KEYS_OF_TABLES = relations(KEYS.all, { where: 'c.oid = ANY ($1::oid[])' });

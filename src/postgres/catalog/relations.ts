@@ -60,7 +60,8 @@ export function related<S extends Selection>(oids: string, selection: S, filter?
 
 /** Returns a field for the relation with an OID, such as `CONSTRAINT.target`. The relation must exist. */
 export function relationAt<S extends Selection>(oid: string, selection: S): Sql<Selected<S>> {
-  return sql(related(`ARRAY[${oid}]`, selection).first);
+  const source = `(SELECT ${oid}) AS wanted (oid), pg_class c ${IN_SCHEMA}`;
+  return sql(select(selection, source, { where: 'c.oid = wanted.oid' }).first);
 }
 
 /** Selects a relation's columns in their order, without system columns and dropped ones. */
@@ -120,10 +121,14 @@ export function rootOf(oid: string): string {
 
 /** Returns SQL for `COLUMN.bareType`. `type` is an SQL expression for the type's OID. */
 export function bareTypeOf(type: string): string {
+  return `format_type(${baseTypeOf(type)}, -1)`;
+}
+
+function baseTypeOf(type: string): string {
   return `(WITH RECURSIVE over (type, base) AS (
       SELECT oid, typbasetype FROM pg_type WHERE oid = ${type}
       UNION ALL SELECT base, (SELECT typbasetype FROM pg_type WHERE oid = base) FROM over WHERE base <> 0)
-    SELECT format_type(type, -1) FROM over WHERE base = 0)`;
+    SELECT type FROM over WHERE base = 0)`;
 }
 
 export const COLUMN = {
@@ -138,6 +143,7 @@ export const COLUMN = {
   modifier: sql<number>('a.atttypmod'),
   /** The type without a modifier, or the base type of a domain. A cast to it never truncates. */
   bareType: sql<string>(bareTypeOf('a.atttypid')),
+  bareTypeOid: sql<number>(`${baseTypeOf('a.atttypid')}::int8`),
   /** The collation's SQL name. Null if the column has the database's collation or none. */
   collation: sql<string | null>(
     `CASE WHEN a.attcollation NOT IN (0, ${DEFAULT_COLLATION}) THEN a.attcollation::regcollation::text END`,

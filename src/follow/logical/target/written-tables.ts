@@ -1,6 +1,7 @@
 /** Prepares the target's tables for being written, and restores them before the transaction commits. */
 import { ROW_INDEXES } from '../../../compute/admin/follow-state.ts';
-import { list } from '../../../postgres/catalog/query.ts';
+import { list, not, pick, sql } from '../../../postgres/catalog/query.ts';
+import { COLUMN, columns, INDEX, indexColumns, indexes } from '../../../postgres/catalog/relations.ts';
 import { literal, quoteName } from '../../../postgres/sql-text.ts';
 import { HASHABLE, type HashedColumn, rowIndexOf, validation } from './row-index.ts';
 import type { TargetSession } from './session.ts';
@@ -31,26 +32,24 @@ export interface TargetTable extends Suspended {
 const SCANNED_BYTES_MAX = 64 * 1024;
 const SCANS_MAX = 100;
 
-const KEY_COLUMNS = '(indkey::int2[])[0:indnkeyatts - 1]';
+const STORED = columns(
+  { ...pick(COLUMN, 'name', 'number', 'isAlwaysIdentity'), oid: sql(`${COLUMN.bareTypeOid}::oid`) },
+  { where: not(COLUMN.isVirtual) },
+);
 /** A query for the `TargetColumn` rows of the table `c`. */
-export const COLUMNS = `SELECT attname AS name, format_type(base.oid, -1) AS "baseType",
-    attidentity = 'a' AS "isAlwaysIdentity",
+export const COLUMNS = `SELECT name, format_type(base.oid, -1) AS "baseType", "isAlwaysIdentity",
     coalesce((SELECT format('OPERATOR(%s.%s)', oprnamespace::regnamespace, oprname) FROM pg_opclass
         JOIN pg_amop ON amopfamily = opcfamily AND amoplefttype = opcintype AND amoprighttype = opcintype
         JOIN pg_operator o ON o.oid = amopopr
       WHERE opcmethod = 403 AND opcdefault AND opcintype = base.oid AND amopstrategy = 3), 'OPERATOR(pg_catalog.=)')
       AS equals,
     ${HASHABLE} AS hashable
-  FROM pg_attribute, LATERAL (
-    WITH RECURSIVE types (oid, next) AS (SELECT oid, typbasetype FROM pg_type WHERE oid = atttypid
-      UNION ALL SELECT t.oid, typbasetype FROM types JOIN pg_type t ON t.oid = next)
-    SELECT oid FROM types WHERE next = 0) AS base
-  WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated <> 'v' ORDER BY attnum`;
-const UNIQUE_KEYS = `SELECT coalesce(json_agg((
-    SELECT CASE WHEN indexprs IS NULL AND indpred IS NULL AND indimmediate AND NOT indisexclusion
-      THEN json_agg(attname) END
-    FROM pg_attribute WHERE attrelid = c.oid AND attnum = ANY (${KEY_COLUMNS}))), '[]')
-  FROM pg_index WHERE indrelid = c.oid AND (indisunique OR indisexclusion)`;
+  FROM (${STORED.text}) AS base ORDER BY number`;
+const UNIQUE_KEYS = indexes(
+  sql(`CASE WHEN NOT (${INDEX.hasExpression} OR ${INDEX.isPartial} OR ${INDEX.isDeferrable} OR ${INDEX.isExclusion})
+    THEN to_json(${indexColumns(COLUMN.name).all}) END`),
+  { where: INDEX.isConstraining, orderBy: 'i.indexrelid' },
+).all;
 const ACTIVE = `SELECT object, CASE enabled WHEN 'A' THEN 'ALWAYS' ELSE 'REPLICA' END AS mode FROM (
     SELECT format('TRIGGER %I', tgname), tgenabled FROM pg_trigger WHERE tgrelid = c.oid
     UNION ALL SELECT format('RULE %I', rulename), ev_enabled FROM pg_rewrite WHERE ev_class = c.oid
@@ -157,7 +156,7 @@ export class WrittenTables {
     const known = this.#described.get(name);
     if (known !== undefined) return known;
     const [found] = await this.#session.readQualified<Omit<TargetTable, 'name' | 'isExclusive'>>(
-      `SELECT ${list(COLUMNS)} AS columns, (${UNIQUE_KEYS}) AS "uniqueKeys", ${list(ACTIVE)} AS active,
+      `SELECT ${list(COLUMNS)} AS columns, to_json(${UNIQUE_KEYS}) AS "uniqueKeys", ${list(ACTIVE)} AS active,
          EXISTS (SELECT FROM pg_constraint WHERE confrelid = c.oid) AS "isReferenced",
          (${ROW_INDEXES} AND indrelid = c.oid) AS "rowIndex", ${SUSPENDED}
        FROM pg_class c WHERE oid = ${literal(name)}::regclass`,

@@ -9,6 +9,8 @@
  * The last two are lossless only if the target has not written the values (`RetypedColumns.unwritten`).
  */
 import type { Client, DatabaseError } from 'pg';
+import { type Query, read, sql } from '../../../postgres/catalog/query.ts';
+import { COLUMN, columns, RELATION, relations } from '../../../postgres/catalog/relations.ts';
 import { quoteName } from '../../../postgres/sql-text.ts';
 import { NO_VALUE } from '../../core/added-column-values.ts';
 import type { MergeRole } from '../../core/user-privileges.ts';
@@ -43,12 +45,15 @@ interface ColumnState {
   readonly isReferenced: boolean;
 }
 
-const STATE = `SELECT attnotnull AS "isNotNull", relkind = 'p' AS "isPartitioned",
-    relkind = 'r' AND EXISTS (SELECT FROM pg_inherits WHERE inhparent = c.oid) AS "hasChildren",
-    EXISTS (SELECT FROM pg_constraint
-      WHERE confrelid = c.oid OR confrelid IN (SELECT relid FROM pg_partition_tree(c.oid))) AS "isReferenced"
-  FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
-  WHERE c.oid = to_regclass($1) AND attname = (parse_ident($2))[1]`;
+const STATE: Query<ColumnState> = relations(
+  {
+    isNotNull: columns(COLUMN.name, { where: `${COLUMN.name} = (parse_ident($2))[1] AND ${COLUMN.isNotNull}` }).exists,
+    isPartitioned: RELATION.isPartitioned,
+    hasChildren: sql<boolean>(`c.relkind = 'r' AND ${RELATION.children} <> '{}'`),
+    isReferenced: sql<boolean>(`EXISTS (SELECT FROM pg_constraint WHERE confrelid = ANY (${RELATION.tree}::oid[]))`),
+  },
+  { where: 'c.oid = to_regclass($1)' },
+);
 
 export class Conversions {
   /**
@@ -71,7 +76,7 @@ export class Conversions {
     if (change === undefined) return false;
     const key = `${change.table}.${change.column}`;
     await target.role?.actAsMergeRole();
-    const state = (await target.client.query<ColumnState>(STATE, [change.table, change.column])).rows[0]!;
+    const state = (await read(target.client, STATE, [change.table, change.column]))[0]!;
     await target.role?.actAsMergeRoleWithoutFunctions();
     const unwritten = state.hasChildren ? undefined : target.retyped.unwritten.get(key);
     const conversions: Conversion[] = ['text'];
