@@ -1,7 +1,7 @@
 /** The MCP tools that describe a database, with fixed queries of its catalogs and statistics. */
 import * as z from 'zod';
 import { pick, sql } from '../postgres/catalog/query.ts';
-import { COLUMN, columns } from '../postgres/catalog/relations.ts';
+import { RELATION, COLUMN, columns } from '../postgres/catalog/relations.ts';
 import { literal } from '../postgres/sql-text.ts';
 import { withCatalog, withOwnQueries } from './databases.ts';
 import { Refusal, type Reply } from './replies.ts';
@@ -38,7 +38,7 @@ export const catalogTools: Tools = {
         await session.runQuietly(BEGIN);
         await session.run(`SELECT c.oid::regclass AS name, ${KIND} AS kind
           FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-          WHERE ${IS_TABLE} AND NOT c.relispartition AND n.nspname !~ '^(pg_|information_schema$)'
+          WHERE ${IS_TABLE} AND NOT ${RELATION.isPartition} AND n.nspname !~ '^(pg_|information_schema$)'
             AND NOT EXISTS (SELECT FROM pg_depend d
               WHERE d.classid = 'pg_class'::regclass AND d.objid = c.oid AND d.deptype = 'e')
             AND strpos(lower(n.nspname || '.' || c.relname), lower(${literal(search)})) > 0

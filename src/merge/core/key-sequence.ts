@@ -1,6 +1,6 @@
 /** Finds the sequence that generates a column's values. */
 import type { Client } from 'pg';
-import { bareTypeOf } from '../../postgres/catalog/relations.ts';
+import { RELATION, bareTypeOf } from '../../postgres/catalog/relations.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { type Column, IS_USERS, readJson, type Table } from './tables.ts';
 import { inScope } from './scope.ts';
@@ -63,8 +63,8 @@ const NUMBERED = `SELECT json_build_object(
     JOIN pg_attribute ON attrelid = relation AND attnum = number
     JOIN pg_class c ON c.oid = relation
     JOIN pg_namespace n ON n.oid = c.relnamespace
-  WHERE c.relkind IN ('r', 'p') AND NOT c.relispartition AND c.relpersistence = 'p' AND s.relpersistence = 'p'
-    AND ${IS_USERS}`;
+  WHERE c.relkind IN ('r', 'p') AND NOT ${RELATION.isPartition} AND c.relpersistence = 'p'
+    AND s.relpersistence = 'p' AND ${IS_USERS}`;
 
 /** Returns the SQL name of the column's sequence, or undefined if it has none. */
 export async function sequenceOf(client: Client, table: Table, column: Column): Promise<string | undefined> {

@@ -183,7 +183,8 @@ const LEFT_OUT = `SELECT format('%I.%I: %s', n.nspname, c.relname, CASE
       WHEN c.relkind = 'm' THEN 'materialized view, not compared (REFRESH rebuilds it)'
       ELSE 'unlogged table, not compared (it is empty in a new branch)' END)
   FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-  WHERE (c.relkind IN ('f', 'm') AND NOT c.relispartition OR c.relkind = 'r' AND c.relpersistence = 'u') AND ${IS_USERS}
+  WHERE (c.relkind IN ('f', 'm') AND NOT ${RELATION.isPartition} OR c.relkind = 'r' AND c.relpersistence = 'u')
+    AND ${IS_USERS}
   ORDER BY n.nspname, c.relname`;
 
 /** Reads the user tables. Referenced tables come before the tables that reference them, except in cycles. */

@@ -8,6 +8,7 @@ import {
   type RowComparison,
 } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
+import { RELATION } from '../../postgres/catalog/relations.ts';
 import { quoteName, unquoted } from '../../postgres/sql-text.ts';
 import { compareDividedRows } from './compare-rows.ts';
 import { changedSequences, fallingSequences } from './compare-sequences.ts';
@@ -47,7 +48,7 @@ const TOO_LARGE = 'select other tables, and copy this row with psql';
 
 const PARTITIONS = `SELECT c.oid, nspname AS schema, relname AS name
   FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-  WHERE relispartition AND relkind IN ('r', 'p') AND relpersistence = 'p'
+  WHERE ${RELATION.isPartition} AND relkind IN ('r', 'p') AND relpersistence = 'p'
     AND (relname = ANY ($1::text[]) OR nspname || '.' || relname = ANY ($1::text[]) OR c.oid = ANY ($2::oid[]))`;
 
 /** `ranges` are the ranges of buckets of a sharded database (`ComputeMerger.compareRows`). */

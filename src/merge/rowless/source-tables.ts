@@ -2,6 +2,7 @@
 import type { Client } from 'pg';
 import { RowCounter } from '../../api/merge/row-counter.ts';
 import type { RowTally } from '../../api/merge/rowless.ts';
+import { RELATION } from '../../postgres/catalog/relations.ts';
 import { arrayLiteral, ownRows } from '../../postgres/sql-text.ts';
 import { hasOldFile, oldCellOf } from '../core/added-column-values.ts';
 import type { MergedSides } from '../core/open-merge.ts';
@@ -52,7 +53,7 @@ const ATTRIBUTES = `SELECT c.oid AS "tableOid", attnum AS number, nspname AS sch
   WHERE relkind IN ('r', 'p') AND attnum > 0 AND NOT attisdropped AND ${IS_USERS}`;
 
 const UNLOGGED = `SELECT nspname AS schema, relname AS name FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-  WHERE relkind IN ('r', 'p') AND relpersistence = 'u' AND NOT relispartition AND ${IS_USERS}`;
+  WHERE relkind IN ('r', 'p') AND relpersistence = 'u' AND NOT ${RELATION.isPartition} AND ${IS_USERS}`;
 
 export async function readAttributes(client: Client): Promise<Attributes> {
   return Map.groupBy((await client.query<Attribute>(inScope(client, ATTRIBUTES))).rows, (each) => each.tableOid);

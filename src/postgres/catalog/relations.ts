@@ -266,7 +266,8 @@ export const RELATION = {
   /** True for a plain or partitioned table, including a partition. */
   isTable: sql<boolean>(`c.relkind IN ('r', 'p')`),
   isPartitioned: sql<boolean>(`c.relkind = 'p'`),
-  isPartition: sql<boolean>('c.relispartition'),
+  /** False once `DETACH PARTITION CONCURRENTLY` has begun, because the parent then no longer has the table's rows. */
+  isPartition: sql<boolean>('c.relispartition AND pg_catalog.pg_partition_root(c.oid)::oid IS DISTINCT FROM c.oid'),
   isLogged: sql<boolean>(`c.relpersistence = 'p'`),
   isUnlogged: sql<boolean>(`c.relpersistence = 'u'`),
   isTemporary: sql<boolean>(`c.relpersistence = 't'`),

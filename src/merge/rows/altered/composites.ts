@@ -4,6 +4,7 @@
  */
 import type { Client } from 'pg';
 import type { RowChange } from '../../../api/row-comparison.ts';
+import { RELATION } from '../../../postgres/catalog/relations.ts';
 import { quoteName } from '../../../postgres/sql-text.ts';
 import { isNewValue } from '../../core/column-changes.ts';
 import { type ConflictMessage, conflictMessage } from '../../core/conflict-messages.ts';
@@ -28,7 +29,7 @@ type Attributes = ReadonlyMap<string, readonly Attribute[]>;
 
 const ATTRIBUTES = `WITH RECURSIVE used (relation, name, type) AS (
     SELECT attrelid, attname, atttypid FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
-    WHERE relkind IN ('r', 'p') AND NOT relispartition AND atttypid >= 16384
+    WHERE relkind IN ('r', 'p') AND NOT ${RELATION.isPartition} AND atttypid >= 16384
     UNION SELECT relation, name, part FROM used JOIN pg_type t ON t.oid = type,
       LATERAL (
         VALUES (typelem), (typbasetype) UNION ALL SELECT atttypid FROM pg_attribute WHERE attrelid = typrelid
