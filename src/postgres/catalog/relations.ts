@@ -111,7 +111,8 @@ export function referencedColumns<S extends Selection>(selection: S, filter?: Fi
 function listedColumns<S extends Selection>(relation: string, numbers: string, selection: S, filter?: Filter) {
   const source = `pg_catalog.unnest(${numbers}) WITH ORDINALITY AS part (number, place)
     JOIN pg_attribute a ON a.attrelid = ${relation} AND a.attnum = part.number ${WITH_TYPE}`;
-  return select(selection, source, { orderBy: 'part.place' }, filter);
+  // The condition keeps a hash join from reading all columns of the relation.
+  return select(selection, source, { where: `a.attnum = ANY (${numbers})`, orderBy: 'part.place' }, filter);
 }
 
 /** Returns SQL for the OID of the root of a relation's partition tree, or of the relation itself if it is in none. */
@@ -176,13 +177,13 @@ export const COLUMN = {
   /** The default of the column's type, such as a domain. */
   typeDefault: sql<string | null>('t.typdefault'),
   /** The columns from which a generated column is computed. Before Postgres 15, the column itself depends on them. */
-  inputs: sql<string[]>(`ARRAY(SELECT attname FROM pg_attribute
-    WHERE a.attgenerated <> '' AND attrelid = a.attrelid AND attnum <> a.attnum AND attnum = ANY (ARRAY(
+  inputs: sql<string[]>(`CASE WHEN a.attgenerated = '' THEN '{}' ELSE ARRAY(SELECT attname FROM pg_attribute
+    WHERE attrelid = a.attrelid AND attnum <> a.attnum AND attnum = ANY (ARRAY(
       SELECT refobjsubid FROM pg_depend WHERE refobjid = a.attrelid
         AND classid = 'pg_attrdef'::regclass AND objid = (SELECT d.oid FROM ${OWN_DEFAULT})
       UNION ALL SELECT refobjsubid FROM pg_depend WHERE refobjid = a.attrelid
         AND classid = 'pg_class'::regclass AND objid = a.attrelid AND objsubid = a.attnum))
-    ORDER BY attname)`),
+    ORDER BY attname) END`),
   /** The value in rows that were stored before the column was added. A partitioned table has none of its own. */
   missing: sql<string | null>(`CASE WHEN a.atthasmissing THEN pg_catalog.array_to_string(a.attmissingval, '') END`),
   /** That value in the oldest partition that has one. Locks the partitions. */
