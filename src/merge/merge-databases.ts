@@ -9,6 +9,7 @@ import { clockAfter } from '../sharding/clock.ts';
 import { findCommits, walEnd } from './commit-point.ts';
 import type { ComparedCluster } from './diff/compare-databases.ts';
 import { withLockYielding, type Watch } from './lock-yielding.ts';
+import { rejectPendingDetaches } from './schema/pending-detaches.ts';
 import { notesOnLeftOut } from './unmerged-relations.ts';
 import { type DoneAlone, mergeRows } from './merge-rows.ts';
 import { DEADLOCK, DISK_FULL, LOCK_FAILURES, withHint } from './core/attempt.ts';
@@ -116,6 +117,7 @@ async function tryMerge(
       observer.catch(() => {}); // Avoid an unhandled rejection. The error is thrown when `observer` is awaited.
       const opened = await Promise.all([open(base, database), open(theirs, database), session, watched]);
       const sides = { base: opened[0], theirs: opened[1], ours: opened[2] };
+      await rejectPendingDetaches({ source: sides.theirs, target: sides.ours });
       const asked = { ...merge, isPreview, shards, spools, locksTables: live?.locksTables === true };
       const merging = await mergeRows(sides, asked, ours.rights, alone);
       const isAll = merge.pick === undefined && merge.withoutRows?.script === undefined;

@@ -49,7 +49,7 @@ const INDEX_LOOKUPS = ['enable_seqscan', 'enable_hashjoin', 'enable_mergejoin'];
 const IS_UNIQUE = sql<boolean>(`${INDEX.isUnique} AND NOT ${INDEX.isDeferrable}`);
 const KEY_COLUMNS = indexColumns(
   { name: COLUMN.name, equals: sql<string>(INDEX_COLUMN.equals) },
-  { where: `${COLUMN.isNotNull} AND NOT ${COLUMN.isGenerated} AND ${INDEX_COLUMN.equals} IS NOT NULL` },
+  { where: `NOT ${COLUMN.canHoldNull} AND NOT ${COLUMN.isGenerated} AND ${INDEX_COLUMN.equals} IS NOT NULL` },
 ).all;
 /** The best B-tree index on plain NOT NULL columns, with the equality operator of each column. */
 const LOOKUP = indexes(

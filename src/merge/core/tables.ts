@@ -121,7 +121,7 @@ const COLUMNS = columns(
 const KEYS = indexes(
   {
     name: INDEX.name,
-    parts: indexColumns({ ...pick(COLUMN, 'name', 'isNotNull', 'isGenerated'), equals: INDEX_COLUMN.equals }).all,
+    parts: indexColumns({ ...pick(COLUMN, 'name', 'canHoldNull', 'isGenerated'), equals: INDEX_COLUMN.equals }).all,
   },
   { where: INDEX.isKey },
 );
@@ -214,7 +214,7 @@ export function readNamed(client: Client, tables: readonly Pick<Table, 'schema' 
 async function readWithKeys(client: Client, query: typeof TABLES): Promise<Table[]> {
   return (await read(client, query)).map((table) => {
     const keys = table.keys
-      .filter(({ parts }) => parts.every(({ isNotNull, isGenerated }) => isNotNull && !isGenerated))
+      .filter(({ parts }) => parts.every(({ canHoldNull, isGenerated }) => !canHoldNull && !isGenerated))
       .map(({ name, parts }) => ({
         keyIndex: name,
         key: parts.map((part) => part.name),

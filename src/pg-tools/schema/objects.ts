@@ -7,6 +7,7 @@ import type { ArchiveEntry } from '../restore/archive-contents.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import type { SchemaCatalog, EnumType, MemberVersions, Sequence, Table } from './catalog.ts';
+import { finishDetaches } from './pending-detaches.ts';
 
 export interface SchemaObject {
   /**
@@ -105,7 +106,11 @@ export function objectsOf(entries: readonly ArchiveEntry[], catalog: SchemaCatal
     if (isOmitted || (entry.kind === 'TRIGGER' && INTERNAL_TRIGGER.test(entry.definition))) omitted.add(key);
     else objects.set(key, { key, kind: entry.kind, oid: entry.oid, needs, isPostData, ...textsOf(entry) });
   }
-  return attachLast(withCatalog(objects, catalog));
+  const finished = finishDetaches(catalog);
+  for (const { key, kind, schema, name } of objects.values()) {
+    if (kind.endsWith(' ATTACH') && finished.detached.has(quoteName(schema, name))) objects.delete(key);
+  }
+  return attachLast(withCatalog(objects, finished.catalog));
 }
 
 export function keyOf({ catalog, oid, kind, definition }: ArchiveEntry): string {

@@ -120,7 +120,8 @@ export class Servers {
 
 export class MaskedCopy {
   readonly #servers: Servers;
-  readonly #source: string;
+  /** The name of the source database. */
+  readonly source: string;
   readonly #oid: number;
   #base = '';
   #rules: MaskRules = { databases: [] };
@@ -132,11 +133,11 @@ export class MaskedCopy {
   nowMs = Date.now();
 
   constructor(servers: Servers, source: string, oid: number) {
-    [this.#servers, this.#source, this.#oid] = [servers, source, oid];
+    [this.#servers, this.source, this.#oid] = [servers, source, oid];
   }
 
   inSource(text: string, user?: string): Promise<unknown[][]> {
-    return this.#servers.source.run(this.#source, text, user);
+    return this.#servers.source.run(this.source, text, user);
   }
 
   inCopy(text: string, user?: string): Promise<unknown[][]> {
@@ -145,18 +146,18 @@ export class MaskedCopy {
 
   inspect(rules: MaskRules, options: Partial<MaskInspection> = {}) {
     const request = { rules, secret: SECRET, sampleRowCount: 0, ...options };
-    return checkSource(this.#cluster(this.#source), RIGHTS, request);
+    return checkSource(this.#cluster(this.source), RIGHTS, request);
   }
 
   /** Returns the rules with the seeds of another source, which serves as the reference. */
   async withReference(rules: MaskRules, reference: MaskedCopy): Promise<MaskRules> {
-    const taken = await takeSeeds(reference.#cluster(reference.#source), RIGHTS, { salt: 'a salt' });
-    const [[, seeds]] = (await takeSeeds(this.#cluster(this.#source), RIGHTS, { taken })) as [[string, Seeds]];
+    const taken = await takeSeeds(reference.#cluster(reference.source), RIGHTS, { salt: 'a salt' });
+    const [[, seeds]] = (await takeSeeds(this.#cluster(this.source), RIGHTS, { taken })) as [[string, Seeds]];
     return { ...rules, databases: rules.databases.map((database) => ({ ...database, seeds })) };
   }
 
   suggest(rules: MaskRules = { databases: [] }) {
-    return suggestRules(this.#cluster(this.#source), RIGHTS, rules);
+    return suggestRules(this.#cluster(this.source), RIGHTS, rules);
   }
 
   /** Makes a full masked copy. By default, the rules are accepted even for columns that were renamed or re-created. */
@@ -179,7 +180,7 @@ export class MaskedCopy {
       return client;
     };
     const result = await fillCluster(
-      { source: this.#cluster(this.#source), target, rights: RIGHTS, createDatabases: (fill) => fill('app') },
+      { source: this.#cluster(this.source), target, rights: RIGHTS, createDatabases: (fill) => fill('app') },
       { ...this.#job(rules), isResumed },
       { signal: aborter.signal },
     ).catch((error: unknown) => {
@@ -193,7 +194,7 @@ export class MaskedCopy {
     const comparison = { changed: await this.#changedPages(), isBase: true };
     const result = await refreshCluster(
       {
-        ...{ base: this.#cluster(this.#base), source: this.#cluster(this.#source), rights: RIGHTS },
+        ...{ base: this.#cluster(this.#base), source: this.#cluster(this.source), rights: RIGHTS },
         target: () => this.#servers.target.open(this.database),
       },
       { ...this.#job(rules), comparison, willCommit: () => {}, ...job },
@@ -221,7 +222,7 @@ export class MaskedCopy {
   }
 
   #fill(database: string, rules: MaskRules, acceptsReplaced: boolean): Promise<MaskResult> {
-    const parts = { source: this.#cluster(this.#source), target: () => this.#servers.target.open(database) };
+    const parts = { source: this.#cluster(this.source), target: () => this.#servers.target.open(database) };
     return fillCluster(
       { ...parts, rights: RIGHTS, createDatabases: (fill) => fill('app') },
       { ...this.#job(rules), acceptsReplaced },
@@ -244,7 +245,7 @@ export class MaskedCopy {
   async #remember(rules: MaskRules, result: MaskResult): Promise<MaskResult> {
     [this.#rules, this.#reviewedTables] = [rules, result.reviewedTables];
     this.#acceptedTexts = { ...this.#acceptedTexts, ...result.acceptedTexts };
-    this.#base = await this.#servers.source.create(this.#source);
+    this.#base = await this.#servers.source.create(this.source);
     return result;
   }
 
@@ -265,7 +266,7 @@ export class MaskedCopy {
       files: new Set(names.keys()),
       blocks: () => [],
       rows: async (file) => {
-        const [was, is] = await Promise.all([this.#base, this.#source].map((db) => versionsIn(db, names.get(file)!)));
+        const [was, is] = await Promise.all([this.#base, this.source].map((db) => versionsIn(db, names.get(file)!)));
         const ctids = new Set(
           [...without(was!, is!), ...without(is!, was!)].map((version) => version.split(')')[0]!.slice(1)),
         );

@@ -1,7 +1,7 @@
 /** Tests merges of a partition whose `DETACH PARTITION CONCURRENTLY` was interrupted. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import { waitUntil } from '../../../test/harness/platform.ts';
+import { beginDetach } from '../../../test/harness/pending-detach.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { OWN_PATH } from '../core/owners-path.ts';
 import { mergeDatabases } from '../merge-databases.ts';
@@ -17,14 +17,9 @@ before(async () => {
     CREATE TABLE old PARTITION OF t FOR VALUES FROM (0) TO (10); INSERT INTO t VALUES (1)`,
   );
   await copy('pending', 'attached');
-  const [reader, detacher] = [await postgres.connect('pending'), await postgres.connect('pending')];
-  await reader.query('BEGIN; TABLE t');
-  const detach = assert.rejects(detacher.query('ALTER TABLE t DETACH PARTITION old CONCURRENTLY'), { code: '57014' });
-  const cancel = `SELECT pg_cancel_backend(pid) FROM pg_stat_activity, pg_inherits
-    WHERE inhdetachpending AND wait_event_type = 'Lock'`;
-  await waitUntil(async () => (await run('pending', cancel)).length > 0, 'the detach waits');
-  await detach;
-  await Promise.all([reader.end(), detacher.end()]);
+  await beginDetach(() => postgres.connect('pending'), 't', 'old');
+  await copy('finalized', 'pending');
+  await run('finalized', 'ALTER TABLE t DETACH PARTITION old FINALIZE');
 });
 after(() => postgres[Symbol.asyncDispose]());
 
@@ -45,7 +40,7 @@ const side = (database: string) => ({
   },
 });
 
-/** Inserts a row on each side, and merges. Returns the rows of the partition, or undefined after a conflict. */
+/** Inserts a row on each side, and merges. Returns the rows of the partition. */
 async function merge(name: string, base: string, theirs: string, ours: string) {
   await copy(`${name}_theirs`, theirs);
   await run(`${name}_theirs`, 'INSERT INTO old VALUES (2)');
@@ -56,14 +51,17 @@ async function merge(name: string, base: string, theirs: string, ours: string) {
     ...{ settled: new Map(), rules: new Map(), base: side(base), theirs: side(`${name}_theirs`) },
   };
   const [outcome] = await mergeDatabases(side(name), [asked], { isPreview: false, willCommit: () => {} });
-  return outcome!.conflicts.length > 0 ? undefined : run(name, 'TABLE old ORDER BY 1');
+  assert.deepEqual(outcome!.conflicts, []);
+  return run(name, 'TABLE old ORDER BY 1');
 }
 
-test('the rows of such a partition are merged', async () => {
-  assert.deepEqual(await merge('both_sides', 'pending', 'pending', 'pending'), [1, 2, 3]);
+test('a merge is rejected while either side has such a partition', async () => {
+  const advice = (side: string) =>
+    new RegExp(`in the ${side}: run "ALTER TABLE public.t DETACH PARTITION public.old FINALIZE"`);
+  await assert.rejects(merge('in_source', 'attached', 'pending', 'attached'), advice('source'));
+  await assert.rejects(merge('in_target', 'attached', 'attached', 'pending'), advice('target'));
 });
 
-test('a detach that only one side has begun is a conflict', async () => {
-  assert.equal(await merge('in_source', 'attached', 'pending', 'attached'), undefined);
-  assert.equal(await merge('in_target', 'attached', 'attached', 'pending'), undefined);
+test('its rows are merged after both sides have followed that advice', async () => {
+  assert.deepEqual(await merge('advised', 'pending', 'finalized', 'finalized'), [1, 2, 3]);
 });
