@@ -117,7 +117,7 @@ async function tryMerge(
       observer.catch(() => {}); // Avoid an unhandled rejection. The error is thrown when `observer` is awaited.
       const opened = await Promise.all([open(base, database), open(theirs, database), session, watched]);
       const sides = { base: opened[0], theirs: opened[1], ours: opened[2] };
-      await rejectPendingDetaches({ source: sides.theirs, target: sides.ours });
+      await rejectPendingDetaches(sides);
       const asked = { ...merge, isPreview, shards, spools, locksTables: live?.locksTables === true };
       const merging = await mergeRows(sides, asked, ours.rights, alone);
       const isAll = merge.pick === undefined && merge.withoutRows?.script === undefined;

@@ -62,6 +62,7 @@ test('a merge is rejected while either side has such a partition', async () => {
   await assert.rejects(merge('in_target', 'attached', 'attached', 'pending'), advice('target'));
 });
 
-test('its rows are merged after both sides have followed that advice', async () => {
+test('its rows are merged after the target has followed that advice', async () => {
+  assert.deepEqual(await merge('only_target', 'pending', 'pending', 'finalized'), [1, 2, 3]);
   assert.deepEqual(await merge('advised', 'pending', 'finalized', 'finalized'), [1, 2, 3]);
 });
