@@ -1263,12 +1263,13 @@ describe('changes on two branches give the expected rows, after only the expecte
 test("a merge's notes list the relations whose contents are not merged", async () => {
   const base =
     'CREATE UNLOGGED TABLE t (id serial); CREATE UNLOGGED SEQUENCE s; CREATE TABLE u (); INSERT INTO u DEFAULT ' +
-    'VALUES; CREATE TABLE empty ()';
+    'VALUES; CREATE TABLE empty (); CREATE EXTENSION tcn; CREATE TABLE x AS SELECT 1; ALTER EXTENSION tcn ADD TABLE x';
   const { notes } = await merge('named', [{ base }]);
   assert.deepEqual(notes, [
     'case_0.s: the value of an unlogged sequence is not merged',
     'case_0.t: rows of an unlogged table are not merged',
     'case_0.u: rows of a table without columns are not merged',
+    'case_0.x: rows of a table that belongs to an extension are not merged',
   ]);
 });
 

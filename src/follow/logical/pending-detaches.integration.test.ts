@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { EnginePair } from '../../../test/harness/follow/engine-pair.ts';
-import { beginDetach } from '../../../test/harness/pending-detach.ts';
+import { beginDetach } from '../../../test/harness/follow/pending-detach.ts';
 
 const NAMES = ['early', 'late'];
 const tables = (name: string): string => `

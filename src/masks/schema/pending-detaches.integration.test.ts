@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { rulesOf, Servers } from '../../../test/harness/masks/masked-copies.ts';
-import { beginDetach } from '../../../test/harness/pending-detach.ts';
+import { beginDetach } from '../../../test/harness/follow/pending-detach.ts';
 
 test('a partition whose detach has begun is copied as a table of its own', async (context) => {
   const servers = new Servers();

@@ -18,7 +18,7 @@ const WANTED_CHARACTERS_MAX = 32 * 1024 * 1024;
 
 /** Collects the rows to delete from a table without a key. `T` is the caller's data for each row. */
 export class KeylessDeletes<T> {
-  readonly #table: string;
+  readonly #relations: readonly string[];
   readonly #columns: readonly string[];
   /** The rows still to delete, keyed by their cells as JSON. */
   readonly #wanted = new Map<string, T[]>();
@@ -29,7 +29,9 @@ export class KeylessDeletes<T> {
 
   /** The table has no key, so the rows to delete are identified by their values in `columns`. */
   constructor(table: Table, columns: readonly string[]) {
-    this.#table = ownRows(table);
+    // A scan of the parent would read a foreign partition, and could delete rows on its server.
+    const parts = table.parts.map(({ schema, name }) => `ONLY ${quoteName(schema, name)}`);
+    this.#relations = table.has_foreign_parts ? parts : [ownRows(table)];
     this.#columns = columns.map((name) => quoteName(name));
     this.#texts = columns.map(() => new Set());
   }
@@ -54,11 +56,20 @@ export class KeylessDeletes<T> {
     withPath: WithPath,
   ): Promise<{ readonly deleted: readonly T[]; readonly missing: readonly T[] }> {
     const deleted: T[] = [];
-    if (this.#wantedCount === 0) return { deleted, missing: [] };
+    for (const relation of this.#relations) {
+      if (this.#wantedCount > 0) await this.#scan(client, withPath, relation, deleted);
+    }
+    const missing = [...this.#wanted.values()].flat();
+    for (const each of [this.#wanted, ...this.#texts]) each.clear();
+    [this.#wantedCount, this.#characters] = [0, 0];
+    return { deleted, missing };
+  }
+
+  async #scan(client: Client, withPath: WithPath, relation: string, deleted: T[]): Promise<void> {
     const mayBeOne = this.#columns.map((name, at) => `pg_catalog.format('%s', ${name}) COLLATE "C" = ANY ($${at + 1})`);
     await client.query(
       `DECLARE keyless NO SCROLL CURSOR FOR SELECT ${['tableoid', 'ctid', ...this.#columns].join(', ')}
-       FROM ${this.#table} WHERE ${['true', ...mayBeOne].join(' AND ')}`,
+       FROM ${relation} WHERE ${['true', ...mayBeOne].join(' AND ')}`,
       this.#texts.map((texts) => [...texts]),
     );
     // No fetched row is wider than the longest wanted values of all columns together.
@@ -76,28 +87,30 @@ export class KeylessDeletes<T> {
       );
       if (rows.length === 0) break;
       for (const [part, inPart] of Map.groupBy(rows, ([oid]) => oid!)) {
-        deleted.push(...(await this.#deleteWanted(client, withPath, part, inPart)));
+        deleted.push(...(await this.#deleteWanted(client, withPath, relation, part, inPart)));
       }
     }
     await client.query('CLOSE keyless');
-    const missing = [...this.#wanted.values()].flat();
-    for (const each of [this.#wanted, ...this.#texts]) each.clear();
-    [this.#wantedCount, this.#characters] = [0, 0];
-    return { deleted, missing };
   }
 
   /**
    * Deletes those of the scanned `rows` that the merge has to delete. `part` is the OID of their table or partition. If
    * a row was changed concurrently, a later identical row may be deleted instead.
    */
-  async #deleteWanted(client: Client, withPath: WithPath, part: string, rows: readonly Cells[]): Promise<T[]> {
+  async #deleteWanted(
+    client: Client,
+    withPath: WithPath,
+    relation: string,
+    part: string,
+    rows: readonly Cells[],
+  ): Promise<T[]> {
     const taken = new Map<string, readonly [alike: T[], row: T]>();
     for (const [, place, ...cells] of rows) {
       const alike = this.#wanted.get(JSON.stringify(cells)) ?? [];
       if (alike.length > 0) taken.set(place!, [alike, alike.pop()!]);
     }
     if (taken.size === 0) return [];
-    const text = `DELETE FROM ${this.#table}
+    const text = `DELETE FROM ${relation}
       WHERE tableoid = ${part}::oid AND ${hasCtidIn([...taken.keys()])} RETURNING ctid`;
     const gone = new Set((await withoutSeqScan(client, () => withPath(() => readCells(client, text)))).flat());
     const deleted: T[] = [];

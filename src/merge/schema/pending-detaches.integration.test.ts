@@ -1,7 +1,7 @@
 /** Tests merges of a partition whose `DETACH PARTITION CONCURRENTLY` was interrupted. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import { beginDetach } from '../../../test/harness/pending-detach.ts';
+import { beginDetach } from '../../../test/harness/follow/pending-detach.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
 import { OWN_PATH } from '../core/owners-path.ts';
 import { mergeDatabases } from '../merge-databases.ts';

@@ -1,7 +1,7 @@
 /** Leaves a partition in the state between the two transactions of `DETACH PARTITION CONCURRENTLY`. */
 import assert from 'node:assert/strict';
 import type { Client } from 'pg';
-import { waitUntil } from './platform.ts';
+import { waitUntil } from '../platform.ts';
 
 export async function beginDetach(connect: () => Promise<Client>, parent: string, partition: string): Promise<void> {
   const [reader, detacher] = [await connect(), await connect()];
