@@ -25,12 +25,7 @@ export interface StatusParts {
 const RETAINED_BYTES_MAX = 5 * 1024 ** 3;
 
 export function describeFollow({ context: { metadata, now }, follows }: StatusParts, row: FollowRow): Follow {
-  const {
-    progress,
-    failure,
-    contentNotes = [],
-    cutoverNotes = [],
-  } = (row.stopped_at === null && follows.reconciler.runOf(row.id)) || {};
+  const { progress, failure } = (row.stopped_at === null && follows.reconciler.runOf(row.id)) || {};
   const slot = follows.reconciler.watchOf(row.id)?.slot;
   const state = stateOf(row);
   const copy = state === 'copying' ? progress?.copy : undefined;
@@ -62,7 +57,7 @@ export function describeFollow({ context: { metadata, now }, follows }: StatusPa
       table: `${schema}.${name}`,
       copied_at: formatTimestampMs(copiedAtMs),
     })),
-    notes: [...new Set([...(progress?.notes ?? []), ...contentNotes, ...cutoverNotes, ...slotNotes(follows, row)])],
+    notes: [...branchNotes(follows, row), ...slotNotes(follows, row)],
     created_at: formatTimestampMs(row.created_at),
     ...(row.copied_at !== null && { copied_at: formatTimestampMs(row.copied_at) }),
     ...(row.watch !== null && { watch: describeCutoverWatch(row) }),
@@ -143,6 +138,12 @@ function problemsOf({ state, error, failing_since: since, ...follow }: Follow): 
   }
   if (retained <= RETAINED_BYTES_MAX) return [];
   return [[holds, `check the source's free disk space, and its long transactions; wait for the branch, ${orEnd}`]];
+}
+
+/** Returns the notes on what the branch lacks. A cutover must accept these, but not the notes on slots. */
+export function branchNotes({ reconciler }: Follows, row: FollowRow): string[] {
+  const run = row.stopped_at === null ? reconciler.runOf(row.id) : undefined;
+  return [...new Set([...(run?.progress?.notes ?? []), ...(run?.contentNotes ?? []), ...(run?.cutoverNotes ?? [])])];
 }
 
 function slotNotes({ reconciler }: Follows, { id, project_id: projectId }: FollowRow): string[] {

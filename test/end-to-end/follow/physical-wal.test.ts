@@ -228,6 +228,11 @@ test('a table that differs stops a cutover, and following continues', async () =
   const path = await source.sql(`SELECT pg_relation_filepath('numbers')`);
   await source.postgres.stop();
   truncateSync(join(source.postgres.dataDir, path), 8192);
+  // The note can outlast the outage, and is no risk of the cutover.
+  await follow.until('the slot has a note', ({ notes }) =>
+    notes.some((note) => note.includes('neither read nor drop')),
+  );
+  await assert.rejects(api.api('POST', `${follow.path}/follow/cutover`, {}), /^(?!.*has a note)/s);
   await source.start();
   await follow.catchUp(source);
   await assert.rejects(
