@@ -34,7 +34,7 @@ type Rows = ReadonlyMap<string, { readonly place: string; readonly json: string 
 const EXTENSIONS = `SELECT extname, extversion, nspname FROM pg_extension e
   JOIN pg_namespace n ON n.oid = extnamespace ORDER BY e.oid`;
 const NOT_COMPARED = "changes to the extension's own rows cannot be merged";
-const REPEAT = 'resolve with theirs, and repeat any such changes in the target branch';
+export const REPEAT = 'resolve with theirs, and repeat any such changes in the target branch';
 
 /**
  * Finds the rows of an extension's tables that a user edited in the merge's source. The session to the merge base must
@@ -42,29 +42,44 @@ const REPEAT = 'resolve with theirs, and repeat any such changes in the target b
  * base and of the source.
  */
 export async function findEditedRows(
-  { base, theirs }: MergedSides,
+  sides: MergedSides,
   [before, after]: readonly [readonly Table[], readonly Table[]],
   role: MergeRole | undefined,
   conflicts: Conflicts,
 ): Promise<EditedTable[]> {
   const inBase = ({ schema, name }: Table) => before.find((each) => each.schema === schema && each.name === name);
   const tables = after.filter((table) => table.extension !== null && filterFor(inBase(table), table) !== undefined);
-  if (tables.length === 0) return [];
-  const scripts = await scriptsBetween(base, theirs);
   const edited: EditedTable[] = [];
+  await afterScripts(sides, role, tables, conflicts, async (table) => {
+    edited.push({ table, edits: await editsBetween(sides.base, sides.theirs, table) });
+  });
+  return edited.filter(({ edits }) => edits.length > 0);
+}
+
+/**
+ * Calls `compare` for each table while the base has the extensions of the source. A table that cannot be compared
+ * becomes a doubt.
+ */
+export async function afterScripts<T extends Pick<Table, 'schema' | 'name'>>(
+  { base, theirs }: MergedSides,
+  role: MergeRole | undefined,
+  tables: readonly T[],
+  conflicts: Conflicts,
+  compare: (table: T) => Promise<void>,
+): Promise<void> {
+  if (tables.length === 0) return;
+  const scripts = await scriptsBetween(base, theirs);
   await base.query('SAVEPOINT scripts');
   await role?.actAsMergeRoleWithoutFunctions();
   const failure = await attempt(base, () => base.query(scripts.join('; ')));
   await role?.actAsMergeRole();
   for (const table of tables) {
-    const compare = async () => edited.push({ table, edits: await editsBetween(base, theirs, table) });
-    const error = failure ?? (await attempt(base, compare));
+    const error = failure ?? (await attempt(base, () => compare(table)));
     if (error === undefined) continue;
     const problem = `${NOT_COMPARED} (${error.message})`;
     conflicts.doubt({ schema: table.schema, table: table.name, problem, advice: REPEAT });
   }
   await base.query('ROLLBACK TO scripts; RELEASE scripts');
-  return edited.filter(({ edits }) => edits.length > 0);
 }
 
 /**

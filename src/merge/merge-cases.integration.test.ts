@@ -1261,16 +1261,28 @@ describe('changes on two branches give the expected rows, after only the expecte
 });
 
 test("a merge's notes list the relations whose contents are not merged", async () => {
-  const base =
-    'CREATE UNLOGGED TABLE t (id serial); CREATE UNLOGGED SEQUENCE s; CREATE TABLE u (); INSERT INTO u DEFAULT ' +
-    'VALUES; CREATE TABLE empty (); CREATE EXTENSION tcn; CREATE TABLE x AS SELECT 1; ALTER EXTENSION tcn ADD TABLE x';
-  const { notes } = await merge('named', [{ base }]);
+  const { notes } = await merge('named', [{ base: 'CREATE UNLOGGED TABLE t (id serial); CREATE UNLOGGED SEQUENCE s' }]);
   assert.deepEqual(notes, [
     'case_0.s: the value of an unlogged sequence is not merged',
     'case_0.t: rows of an unlogged table are not merged',
-    'case_0.u: rows of a table without columns are not merged',
-    'case_0.x: rows of a table that belongs to an extension are not merged',
   ]);
+});
+
+test("a change to the rows of an extension's own table, or of a table without columns, is a conflict", async () => {
+  const member = (name: string) => `CREATE TABLE ${name} AS SELECT 1 AS n; ALTER EXTENSION tcn ADD TABLE ${name}`;
+  const members = ['updated', 'emptied', 'restored', 'of_target'].map(member).join('; ');
+  const { conflicts } = await merge('unmergeable', [
+    {
+      base: `CREATE EXTENSION tcn; ${members}; CREATE TABLE bare (); CREATE TABLE stripped AS SELECT 1 AS n`,
+      theirs: `UPDATE updated SET n = 2; TRUNCATE emptied; UPDATE restored SET n = 1; ${member('added')};
+        INSERT INTO bare DEFAULT VALUES; ALTER TABLE stripped DROP n; CREATE TABLE empty ()`,
+      ours: 'UPDATE of_target SET n = 2',
+    },
+  ]);
+  assert.deepEqual(
+    conflicts.map(({ kind, table }) => `${kind} ${table}`),
+    ['unproven added', 'unproven bare', 'unproven emptied', 'unproven updated'],
+  );
 });
 
 for (const [group, refused] of Object.entries({

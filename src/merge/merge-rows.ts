@@ -35,6 +35,7 @@ import { counterpartsOf } from './diff/counterparts.ts';
 import { findLargeObjects, type Oids } from './diff/large-objects.ts';
 import { ChangeMerge, type ChangesToMerge } from './rows/merge-changes.ts';
 import { addCounts, type EditedTable, findEditedRows, mergeEditedRows } from './extension-rows.ts';
+import { doubtUnmergedRows } from './unmerged-relations.ts';
 import { doubtsOnLostObjects } from './rows/unlinked-large-objects.ts';
 import { mergeLargeObjects } from './rows/merge-large-objects.ts';
 import { propertyStatements } from './schema/merge-properties.ts';
@@ -466,6 +467,10 @@ class Merger {
     if (this.#isClean && !isSame) {
       this.#hasNewLabels = await hasNewLabels(sides);
       this.#editedTables = await findEditedRows(sides, tables, roles[0], this.#conflicts);
+    }
+    if (this.#isClean && !isPicked && this.#merge.isSchemaOnly !== true) {
+      const files = writtenFiles(comparison, databaseOids);
+      await doubtUnmergedRows({ sides, written: files, rights: this.#rights, role: roles[0] }, this.#conflicts);
     }
     if (this.#isClean && !isSame && this.#merge.isUndo === true)
       this.#conflicts.notes.push(...(await allowMissingValues(sides, this.#role, [...tables, own])));
