@@ -4,7 +4,7 @@
 import { WalSealer } from '../../agent/wal-sealer.ts';
 import type { CertificateSource } from '../../api/certificates.ts';
 import type { ControlRunOptions } from '../../api/cluster-options.ts';
-import type { ComputeSpec, Storage } from '../../api/control.ts';
+import type { ComputeSpec } from '../../api/control.ts';
 import type { HoldShards } from '../../api/backups.ts';
 import type { ServedBackups } from '../../api/cluster/backups.ts';
 import type { StorageRoute } from '../../api/cluster/attachments.ts';
@@ -54,7 +54,7 @@ export interface ControlParts extends Pick<ClusterKeys, 'issuer' | 'secrets' | '
 }
 
 export interface ConnectedStorage {
-  readonly storage: Storage;
+  readonly storage: StorageAdmin;
   readonly table: ComputeTable;
   readonly pageservers: ClusterPageservers;
   readonly safekeepers: ClusterSafekeepers;

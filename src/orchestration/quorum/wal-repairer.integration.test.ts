@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
 import { once } from 'node:events';
-import { mkdtemp, open, readdir, readFile, rm, truncate } from 'node:fs/promises';
+import { mkdtemp, open, readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises';
 import { type AddressInfo, connect, createServer } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
@@ -14,6 +14,7 @@ import { createLog } from '../../base/log.ts';
 import { identityOf, signToken } from '../../base/trust/identity.test-data.ts';
 import { electProposer } from '../../proposer/proposer.ts';
 import { segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../../postgres/lsn.ts';
+import { CONTROL_FILE_NAME } from '../../safekeeper/control-file.ts';
 import { runSafekeeper, type Safekeeper } from '../../safekeeper/main.ts';
 import { makeWal, MID_SEGMENT_LSN, SYSTEM_ID } from '../../safekeeper/synthetic-wal.test-data.ts';
 import { segmentPath } from '../../safekeeper/wal-store.ts';
@@ -87,6 +88,25 @@ test('a safekeeper that was down or lost its disk catches up without a running c
   await repairer.repair();
   await repairer.repair();
   assert.equal(await commitLsnOf(0), wal.endLsn);
+
+  // The old control files stand for a primary that crashed before it announced its last commit.
+  const primary = await electProposer({ ...election, signal: AbortSignal.timeout(60_000), mayCreate: false });
+  await primary.waitEqual(AbortSignal.timeout(60_000));
+  const controlFiles = [0, 1, 2].map((index) => join(root, String(index), tenantId, timelineId, CONTROL_FILE_NAME));
+  const saved = await Promise.all(controlFiles.map((file) => readFile(file)));
+  const last = makeWal(wal.endLsn, [1_000]);
+  primary.append(wal.endLsn, last.bytes);
+  await primary.waitEqual(AbortSignal.timeout(60_000));
+  await primary.close();
+  for (const [index, file] of controlFiles.entries()) {
+    await safekeepers[index]!.close();
+    await writeFile(file, saved[index]!);
+    await start(index);
+    assert.equal(await commitLsnOf(index), wal.endLsn);
+  }
+  await repairer.repair();
+  await repairer.repair();
+  assert.equal(await commitLsnOf(1), last.endLsn);
 });
 
 test("a safekeeper's corrupt or missing WAL is repaired only if another has an intact copy", async (context) => {

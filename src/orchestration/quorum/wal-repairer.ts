@@ -86,8 +86,8 @@ export class WalRepairer {
   }
 
   /**
-   * Runs one WAL repair pass. A timeline is repaired if its safekeepers have different commit LSNs, and these have not
-   * changed since the previous pass. The lagging safekeepers are then not catching up by themselves. Never rejects.
+   * Runs one WAL repair pass. A timeline is repaired if its safekeepers have different commit LSNs or uncommitted WAL,
+   * and those LSNs have not changed since the previous pass. Nothing else is then settling them. Never rejects.
    */
   repair(): Promise<void> {
     this.#repairing ??= this.#repair().finally(() => (this.#repairing = undefined));
@@ -280,9 +280,11 @@ function unequalTimelines(lists: readonly (readonly TimelineProgress[])[]): Uneq
   }
   const unequal: Unequal[] = [];
   for (const [timelineId, all] of byTimeline) {
-    // Compare the safekeepers' commit LSNs, which are equal after a clean shutdown. Flush LSNs cannot be compared,
-    // because a safekeeper knows only a lower bound until it opens the timeline.
-    const isEqual = all.length === lists.length && all.every(({ commitLsn }) => commitLsn === all[0]!.commitLsn);
+    // After a clean shutdown, all commit LSNs are equal. WAL beyond them can have a crashed primary's last commits,
+    // which reach the object store only after an election.
+    const isSettled = ({ commitLsn, flushLsn }: TimelineProgress) =>
+      commitLsn === all[0]!.commitLsn && flushLsn <= commitLsn;
+    const isEqual = all.length === lists.length && all.every(isSettled);
     if (!isEqual) unequal.push({ timelineId, positions: all.map(({ commitLsn }) => commitLsn).join() });
   }
   return unequal;

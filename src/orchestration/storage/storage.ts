@@ -80,6 +80,9 @@ export class StorageAdmin implements Storage {
   uploads: MetadataUploads | undefined;
   /** The delay of commits on their way to the safekeepers. */
   walTransits: (() => WalTransits) | undefined;
+  /** Set to the `performance.now` time of the start while the object store may lack commits from before a crash. */
+  crashedSinceMs: number | undefined;
+  readonly #closing = new AbortController();
   readonly #options: StorageAdminOptions;
   readonly #retention: RetentionSender;
   /** Safekeeper clients by node ID. */
@@ -127,7 +130,12 @@ export class StorageAdmin implements Storage {
   }
 
   /** Closes the safekeeper clients. Only needed if the safekeepers outlive this process. */
+  get closing(): AbortSignal {
+    return this.#closing.signal;
+  }
+
   close(): void {
+    this.#closing.abort();
     for (const client of this.#safekeepers.values()) client.close();
   }
 
@@ -219,6 +227,8 @@ export class StorageAdmin implements Storage {
     const endLsn = lsn ?? (await this.#options.commitLsnOf(timelineId)) ?? (await this.#committedLsn(timelineId));
     return async (): Promise<number> => {
       const { known } = await this.#positions(tenantId, timelineId);
+      if (known.length === 0 && endLsn <= (await this.#options.pageserver.timelineIdentity(timelineId)).startLsn)
+        return 0;
       const stored = known.flatMap(({ upload }) => upload?.storedLsn ?? []);
       // If no safekeeper uploads continuously, there is nothing to wait for.
       return known.length > 0 && stored.length === 0 ? 0 : Math.max(0, endLsn - Math.max(0, ...stored));
@@ -270,8 +280,9 @@ export class StorageAdmin implements Storage {
     if (this.uploads === undefined) return undefined;
     const { intervalMs, delayMs: metadataMs, failure } = this.uploads;
     const groups = this.#options.safekeepers.all().map((group) => [...this.#clientsOf(group).values()]);
+    const crashedMs = this.crashedSinceMs === undefined ? 0 : performance.now() - this.crashedSinceMs;
     const walMs = await walDelayMs(groups, this.walTransits?.());
-    return { intervalMs, metadataMs, failure, walMs };
+    return { intervalMs, metadataMs, failure, walMs: walMs === undefined ? undefined : Math.max(walMs, crashedMs) };
   }
 
   sizes(timelineIds: readonly string[], skipsSharing?: boolean): Promise<readonly TimelineSizes[]> {
