@@ -26,6 +26,8 @@ const LOCK_NOT_AVAILABLE = '55P03';
  * transaction concurrently. The error is ignored.
  */
 const NOT_IN_PREREQUISITE_STATE = '55000';
+/** The SQLSTATEs of failures that a retry can avoid: connections, deadlocks, resources, locks, cancels and I/O. */
+const TRANSIENT = /^(08|40|53|55P03|57|58)/;
 
 interface Shard {
   readonly compute: AnyCompute;
@@ -58,14 +60,19 @@ export class LocalComputeShards implements ComputeShards {
   async finishStart(endpointId: string, lastCommitUs?: number): Promise<string | undefined> {
     const { fence, session } = this.#shard(endpointId);
     if (lastCommitUs !== undefined) await clockAfter(await session(), lastCommitUs);
+    const problems: string[] = [];
     try {
-      const client = await session();
-      await upgrade(client);
-      await continueSequences(client, fence.spec);
-      return undefined;
+      await continueSequences(await session(), fence.spec);
     } catch (error) {
-      return (error as Error).message;
+      if (!(error instanceof DatabaseError) || TRANSIENT.test(error.code ?? '')) asConflict(error);
+      problems.push((error as Error).message);
     }
+    try {
+      await upgrade(await session());
+    } catch (error) {
+      problems.push((error as Error).message);
+    }
+    return problems.join('; ') || undefined;
   }
 
   referenceCopies(endpointId: string): Promise<ReferenceCopies> {
@@ -257,7 +264,8 @@ function persistentSession(compute: AnyCompute, fence: ShardFence): () => Promis
 
 async function continueSequences(client: Client, { buckets }: ShardSpec): Promise<void> {
   if (((await revisionOf(client)) ?? 0) < 2) return;
-  const text = 'SELECT strata_shards.continue_sequences($1) WHERE NOT pg_catalog.pg_is_in_recovery()';
+  const text = `SELECT strata_shards.continue_sequences($1) FROM strata_shards.shard
+    WHERE sequences IS NOT NULL AND NOT pg_catalog.pg_is_in_recovery()`;
   await client.query(text, [buckets.end]);
 }
 

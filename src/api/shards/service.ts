@@ -29,7 +29,8 @@ export interface ComputeShards {
    * It first waits until the shard's clock is past `lastCommitUs`. The previous primary may have run on a host whose
    * clock is ahead, and a copy at a time needs the shard's commit timestamps in order.
    *
-   * Rejects if the wait fails. If a later step fails, resolves to its error message.
+   * Rejects if the wait fails, or if the sequences were not advanced and another start could succeed. Resolves to the
+   * message of any other failure, because a user may have to repair it. The shard's IDs stay unique meanwhile.
    */
   finishStart(endpointId: string, lastCommitUs?: number): Promise<string | undefined>;
   /**

@@ -112,10 +112,9 @@ export class ShardStarts {
     if (isShard(branch)) await this.#finishAllPrepared(homeOf(metadata, branch)!, endpointId);
     // A start on another host has waited for the pageserver to ingest all earlier commits.
     const lastCommitUs = await this.#lastCommitUs(branch, async (id) => (await storage.status(id)).newestLsn);
-    // Only log a failure to upgrade the shard's schema: the shard works without the upgrade, and its next start repeats
-    // it.
+    // Only log a problem: the shard works without the step that failed, and its next start repeats it.
     const problem = await computeShards.finishStart(endpointId, lastCommitUs);
-    if (problem) log.warn({ endpointId, problem }, 'could not upgrade the schema of a shard');
+    if (problem) log.warn({ endpointId, problem }, 'could not upgrade the schema or the sequences of a shard');
   }
 
   /** Returns the time that a shard's clock must pass. On a single machine, all shards have the same clock. */
