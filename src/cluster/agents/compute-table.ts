@@ -34,8 +34,9 @@ import { sendAllowedExtensions } from './allowed-extensions.ts';
 import { ExtensionPlacement } from './extension-placement.ts';
 import { chooseAgent, type PlacementWishes } from './placement.ts';
 import { UnloggedHolders } from './unlogged-holders.ts';
+import { UnloggedUpgrade, type UnloggedUpgradeOptions } from './unlogged-upgrade.ts';
 
-export interface ComputeTableOptions {
+export interface ComputeTableOptions extends Pick<UnloggedUpgradeOptions, 'headOf'> {
   readonly link: LinkServer;
   readonly metadata: Metadata;
   readonly sealer: WalSealer;
@@ -94,6 +95,7 @@ export class ComputeTable {
   /** The pool of single-project agents (compute pods). Undefined if agents are shared between projects. */
   pool: AgentPool | undefined;
   readonly holders: UnloggedHolders;
+  readonly upgrade: UnloggedUpgrade;
   readonly #options: ComputeTableOptions;
   /** Running computes, by endpoint ID. */
   readonly #entries = new WatchedMap<Entry>(() => this.#forgetViews());
@@ -122,6 +124,7 @@ export class ComputeTable {
       agentOfPrimary: (timelineId) => this.#primaryOf(timelineId)?.node,
       lastAgentOf: (endpointId) => this.lastAgentOf(endpointId),
     });
+    this.upgrade = new UnloggedUpgrade({ ...options, lastAgentOf: (endpointId) => this.lastAgentOf(endpointId) });
   }
 
   /** Starts processing the agents' reports, beginning with those already received. */
@@ -242,13 +245,16 @@ export class ComputeTable {
       if (known !== undefined) return known;
       // A replica needs that agent too, because it seals the WAL.
       const holder = spec.isPointInTime ? undefined : await this.holders.requiredAgentOf(spec.timelineId);
+      const isExempt = holder !== undefined || spec.readOnly || this.pool !== undefined;
+      const able = isExempt ? undefined : await this.upgrade.agentsFor(spec);
+      if (on !== undefined && able?.includes(on) === false) throw onlyOn(able);
       await this.#enterSealer(spec);
       try {
         if (spec.readOnly && !spec.isPointInTime) await this.#prepareForReplica(spec.timelineId);
         const launch = (node: ClusterNode) => this.#launch(spec, node);
         const chosen = on ?? (spec.readOnly ? undefined : holder);
         if (chosen !== undefined || this.pool === undefined)
-          return await launch(chosen ?? this.#place(spec, await this.#agentsFor(spec)));
+          return await launch(chosen ?? this.#place(spec, await this.#agentsFor(spec, able)));
         return await this.pool.place(spec, spec.readOnly && this.#primaryOf(spec.timelineId)?.node, launch);
       } catch (error) {
         this.#leaveSealer(spec);
@@ -345,11 +351,7 @@ export class ComputeTable {
     const { endpointId } = spec;
     assert(node.row.pod_uid === null || node.row.project_id === spec.projectId, 'a pod serves only its own project');
     const holder = spec.readOnly ? undefined : this.holders.agentOf(spec.timelineId);
-    if (holder !== undefined && holder !== node)
-      throw new StrataError(
-        'unavailable',
-        `only ${holder.name} has the rows of this branch's unlogged tables: try again`,
-      );
+    if (holder !== undefined && holder !== node) throw onlyOn([holder]);
     this.recordPlacement(endpointId, node);
     const prepared = Promise.all([complete(spec, node), this.sendAllowedExtensions(node)]);
     const start = prepared.then(([completed]) => hostOf(node).start(completed));
@@ -392,9 +394,10 @@ export class ComputeTable {
     return done;
   }
 
-  /** Returns the agents that have the compute's build and extensions. */
-  async #agentsFor(spec: ComputeSpec): Promise<readonly ClusterNode[]> {
-    const up = await this.agents();
+  /** Returns the agents that have the compute's build and extensions. `among` restricts them. */
+  async #agentsFor(spec: ComputeSpec, among: readonly ClusterNode[] | undefined): Promise<readonly ClusterNode[]> {
+    const up = (await this.agents()).filter((node) => among?.includes(node) ?? true);
+    if (up.length === 0) throw onlyOn(among!);
     const able = agentsWithBuild(up, (node) => reportOf(node)?.builds, spec.pgVersion, spec.pgBuild);
     const absent = this.#options.link.nodes('agent').filter((node) => !up.includes(node));
     return this.#extensions.narrow(spec, able, absent);
@@ -569,6 +572,11 @@ class WatchedMap<Value> extends Map<string, Value> {
 function isHostFailure(error: unknown): boolean {
   const { code, message } = toStrataError(error);
   return code === 'internal' || /Postgres did not start|starting Postgres/.test(message);
+}
+
+function onlyOn(agents: readonly ClusterNode[]): StrataError {
+  const names = agents.map(({ name }) => name).join(' or ');
+  return new StrataError('unavailable', `only ${names} has the rows of this branch's unlogged tables: try again`);
 }
 
 function noAgent(): StrataError {

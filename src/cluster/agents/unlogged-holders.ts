@@ -27,7 +27,7 @@ export interface UnloggedHoldersOptions {
 
 /** How long a start waits for an agent that is stopping or starting. */
 const WAIT_MS = 20_000;
-/** An agent of the previous release holds no rows, and sends no report. */
+/** An agent of the previous release sends no report (unlogged-upgrade.ts). */
 const NOTHING: UnloggedReport = { held: [], stopping: [] };
 
 export class UnloggedHolders {
@@ -55,20 +55,9 @@ export class UnloggedHolders {
    * that agent is unavailable.
    */
   async requiredAgentOf(timelineId: string): Promise<ClusterNode | undefined> {
-    const isSettled = (): boolean => ['up', 'down', undefined].includes(this.agentOf(timelineId)?.state);
-    if (!isSettled()) await this.#options.link.until(isSettled, AbortSignal.timeout(WAIT_MS)).catch(() => {});
+    await untilSettled(this.#options.link, () => this.agentOf(timelineId));
     const node = this.agentOf(timelineId);
-    if (node === undefined || (node.state === 'up' && !node.health.isEvacuated)) return node;
-    const { name, row, state } = node;
-    const problem = `only ${name} on ${row.host} has the rows of this branch's unlogged tables`;
-    if (state !== 'up' && state !== 'down')
-      throw new StrataError('unavailable', `${problem}, and it is stopping or starting: try again`);
-    const removal = row.pod_uid === null ? `strata cluster remove ${name}` : `kubectl delete pod ${name}`;
-    const next = state === 'up' ? 'repair that host, or stop the agent and' : 'start that agent, or';
-    throw new StrataError(
-      'unavailable',
-      `${problem}, and it is ${state === 'up' ? 'sick' : 'down'}: ${next} abandon the rows with "${removal}"`,
-    );
+    return node && availableHolder(node);
   }
 
   /** Returns the IDs of the branches whose rows are held, by the agent's name. */
@@ -130,4 +119,29 @@ export class UnloggedHolders {
     }
     this.#unstored.delete(node);
   }
+}
+
+/** Returns false for an agent that is stopping, starting or unreachable. */
+export function isSettled(node: ClusterNode | undefined): boolean {
+  return ['up', 'down', undefined].includes(node?.state);
+}
+
+/** Waits until the agent is up or down, for at most `WAIT_MS`. */
+export async function untilSettled(link: LinkServer, agent: () => ClusterNode | undefined): Promise<void> {
+  if (!isSettled(agent())) await link.until(() => isSettled(agent()), AbortSignal.timeout(WAIT_MS)).catch(() => {});
+}
+
+/** Returns the agent that has a branch's rows. Throws, with the way out, if it cannot start a compute. */
+export function availableHolder(node: ClusterNode): ClusterNode {
+  if (node.state === 'up' && !node.health.isEvacuated) return node;
+  const { name, row, state } = node;
+  const problem = `only ${name} on ${row.host} has the rows of this branch's unlogged tables`;
+  if (state !== 'up' && state !== 'down')
+    throw new StrataError('unavailable', `${problem}, and it is stopping or starting: try again`);
+  const removal = row.pod_uid === null ? `strata cluster remove ${name}` : `kubectl delete pod ${name}`;
+  const next = state === 'up' ? 'repair that host, or stop the agent and' : 'start that agent, or';
+  throw new StrataError(
+    'unavailable',
+    `${problem}, and it is ${state === 'up' ? 'sick' : 'down'}: ${next} abandon the rows with "${removal}"`,
+  );
 }

@@ -23,7 +23,14 @@ test('a wake claims a spare compute pod in one transaction, and another pod afte
     node.row = { ...node.row, pod_uid: name };
   }
   const sealer = { enter: async () => {}, leave: () => {} } as unknown as WalSealer;
-  const table = new ComputeTable({ link, metadata, sealer, complete: async (spec) => spec, log });
+  const table = new ComputeTable({
+    link,
+    metadata,
+    sealer,
+    complete: async (spec) => spec,
+    headOf: () => assert.fail(),
+    log,
+  });
   const monitor = { listing: undefined, refresh: () => {} };
   table.pool = new ComputePods({ link, metadata, table, monitor, log } as unknown as ComputePodsOptions);
   const commits: string[] = [];

@@ -5,13 +5,13 @@
 import { StrataError } from '../../base/errors.ts';
 import type { VersionRange } from '../../base/net/versions.ts';
 import { Settings } from '../../control/metadata/settings.ts';
-import type { Metadata } from '../../control/metadata/metadata.ts';
+import type { Metadata, NodeRow } from '../../control/metadata/metadata.ts';
 import { LINK_VERSIONS } from '../../api/cluster/versions.ts';
 
 interface VersionedNode {
   readonly name: string;
   readonly state: string;
-  readonly row: { readonly version: string };
+  readonly row: Pick<NodeRow, 'version' | 'role' | 'pod_uid'>;
   readonly session: { readonly versions: VersionRange } | undefined;
 }
 
@@ -65,11 +65,12 @@ export function finalize(metadata: Metadata, nodes: readonly VersionedNode[]): v
     );
   }
   if (clusterVersion(metadata) === newest) return;
-  const behind = nodes
-    .filter(({ session }) => session?.versions.newest !== newest)
-    .map(
-      ({ name, row, session, state: its }) => `${name} ${session === undefined ? `is ${its}` : `runs ${row.version}`}`,
-    );
+  const behind = nodes.flatMap(({ name, row, session, state }) => {
+    if (session !== undefined && session.versions.newest !== newest) return `${name} runs ${row.version}`;
+    // An agent reports the unlogged rows of its earlier caches only once it is up (agents/unlogged-upgrade.ts).
+    const isDue = row.role === 'agent' && row.pod_uid === null && state !== 'up';
+    return session === undefined || isDue ? `${name} is ${state}` : [];
+  });
   if (behind.length > 0) {
     throw new StrataError(
       'conflict',

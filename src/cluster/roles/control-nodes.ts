@@ -134,12 +134,13 @@ async function removeNode({ link, table, attachments }: NodeAdminOptions, name: 
     throw new StrataError('bad-request', `${name} is a safekeeper: ${next}`);
   }
   if (node.row.pod_uid !== null) throw new StrataError('bad-request', `${name} is a pod: delete it with kubectl`);
+  const cached = node.state === 'down' ? await table.upgrade.branchesOf(node) : [];
   if (node.state !== 'down') throw new StrataError('conflict', `${name} is ${node.state}, not down: stop it first`);
   if (isNeededPageserver(node, { link, attachments })) {
     throw new StrataError('conflict', `no other pageserver has taken over from ${name} yet: start one first`);
   }
-  const held = table.holders.branchesByAgent().get(name);
-  if (held !== undefined) {
+  const held = [...new Set([...(table.holders.branchesByAgent().get(name) ?? []), ...cached])];
+  if (held.length > 0) {
     const message =
       `only ${name} has the rows of the unlogged tables of ${held.join(', ')}, so its removal empties them; ` +
       'to keep them, start that agent, and restart the endpoints of those branches';

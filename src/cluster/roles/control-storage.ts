@@ -109,14 +109,14 @@ export function connectStorage(
       return safekeepers.group(tenantId === undefined ? 1 : pageservers.safekeeperGroupOf(tenantId));
     },
   };
-  const table = connectAgents(parts, { pageservers, groups }, cleanup);
+  const table = connectAgents(parts, { pageservers, groups }, (id) => storage.headLsn(id), cleanup);
   link.serve({
     drain: allow(['pageserver'], async (_params: object, context) => {
       await pageservers.attachments.drain(link.nodeOf(context).name);
       return { result: null };
     }),
   });
-  const storage = new StorageAdmin({
+  const storage: StorageAdmin = new StorageAdmin({
     ...{ pageserver, safekeepers: groups, token, dataDirectory: parts.dataDirectory, reserve: disk.reserve, log },
     rebuiltLogs: () => rebuiltLogsOf(settings),
     commitLsnOf: (timelineId) => table.commitLsnOf(timelineId),
@@ -164,6 +164,7 @@ function liveBranchOf(timelineId: string) {
 function connectAgents(
   parts: ControlParts,
   { pageservers, groups }: Pick<ConnectedStorage, 'pageservers' | 'groups'>,
+  headLsn: Storage['headLsn'],
   cleanup: RoleContext['cleanup'],
 ): ComputeTable {
   const { link, metadata, identity: token, issuer, log } = parts;
@@ -181,6 +182,7 @@ function connectAgents(
   const table: ComputeTable = new ComputeTable({
     ...{ link, metadata, log },
     sealer: new WalSealer(seal, closing.signal, log),
+    headOf: async (timelineId) => pageservers.client.basebackup(timelineId, await headLsn(timelineId)),
     complete: async (spec, { holder }) => ({
       ...withoutAddresses(spec),
       tokens: await issuer.timelineTokens(spec.timelineId, holder),

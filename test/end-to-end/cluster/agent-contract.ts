@@ -50,7 +50,14 @@ export async function testAgentContract(context: TestContext, cluster: TestClust
     const { server: link, metadata, log } = pair;
     // Pass a no-op as the callback that prepares a branch's WAL for a read replica. These tests start no replica.
     const sealer = new WalSealer(async () => {}, new AbortController().signal, log);
-    const table = new ComputeTable({ link, metadata, sealer, complete: async (spec) => spec, log });
+    const table = new ComputeTable({
+      link,
+      metadata,
+      sealer,
+      complete: async (spec) => spec,
+      headOf: () => assert.fail(),
+      log,
+    });
     table.follow(() => true);
     const own = await pair.dial('agent');
     const service = new AgentService({ agent, isDiskFull: () => false, notify: () => own.sendHeartbeat() });

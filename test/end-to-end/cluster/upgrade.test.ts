@@ -121,12 +121,30 @@ test(
     await prepare(() => cluster.connect(main));
     // Upgrade the control plane midway, so that the old and the new control plane each manage nodes of both releases.
     const order = ['safekeeper-1', 'pageserver-1', 'agent-1', 'control', 'safekeeper-2', 'agent-2', 'proxy-1'];
+    let carts = '';
     await whileChecked(cluster, main, new History(), async (committing) => {
       for (const name of new Set([...order, ...cluster.processes.keys()])) {
         if (name === 'control') await internal.takeTurns(earlier, current);
         const elapsed = stopwatch(context);
+        if (name === 'agent-2') await cluster.sql(carts, 'INSERT INTO carts VALUES (7)');
         await cluster.stop(name);
+        // The only agent that is up now has the earlier release.
+        if (name === 'agent-1') {
+          await cluster.cli(['branches', 'create', 'carts']);
+          carts = await cluster.connectionString('carts');
+          await cluster.sql(carts, 'CREATE UNLOGGED TABLE carts (n int)');
+        }
+        if (name === 'agent-2') {
+          await committing();
+          await assert.rejects(cluster.sql(carts, 'TABLE carts'), /only agent-2 on .* is down: start that agent/);
+          await assert.rejects(cluster.cli(['cluster', 'remove', name]), /its removal empties them/);
+        }
         await cluster.start(name, current);
+        if (name === 'agent-2') {
+          assert.equal(await cluster.sql(carts, 'TABLE carts'), '7');
+          await cluster.cli(['endpoints', 'suspend', 'carts']);
+          assert.equal(await cluster.sql(carts, 'TABLE carts'), '7');
+        }
         await committing();
         elapsed(`${name} is upgraded, and clients commit`);
         await until('all nodes are up', async () => (await cluster.nodes()).every(({ state }) => state === 'up'));
@@ -138,6 +156,7 @@ test(
     assert.equal(await cluster.http('GET', '/health?strict'), '{"status":"ready"}');
     await cluster.cli(['branches', 'create', 'upgraded']);
     assert.equal(await cluster.sql(await cluster.connectionString('upgraded'), 'SELECT count(*) FROM bank'), '10');
+    assert.equal(await cluster.sql(carts, 'TABLE carts'), '7');
     await internal.check();
   },
 );
