@@ -3,10 +3,9 @@ import type { Client } from 'pg';
 import { type ChangedPages, fileKey } from '../../api/row-comparison.ts';
 import { withoutSeqScan } from '../../merge/core/by-ctid.ts';
 import { placesToScan } from '../../merge/diff/scans.ts';
-import { copyLines } from '../../pg-tools/copy-out.ts';
 import { type LargeObjects, largeObjectsQuery } from '../../pg-tools/privileges/catalog.ts';
 import { writeObjects } from '../../pg-tools/privileges/catalog-writes.ts';
-import { runRaw } from '../../pg-tools/raw-query.ts';
+import { copyLargeObjectContents } from '../../postgres/catalog/large-object-contents.ts';
 import { deleteLargeObjects } from '../../postgres/catalog/large-objects.ts';
 import { NeedsCopy, type Target } from '../core/sessions.ts';
 
@@ -61,6 +60,5 @@ async function replace(source: Client, target: Target, oids: readonly number[]):
     await client.query('SELECT lo_create(unnest($1::oid[]))', [group.oids]);
     await client.query(writeObjects('pg_largeobject_metadata', group.oids, group.owner, group.acl));
   }
-  const data = copyLines(source, `SELECT * FROM pg_largeobject WHERE loid = ANY ('{${oids.join()}}')`);
-  await runRaw(client, Buffer.from('COPY pg_largeobject FROM STDIN'), data);
+  await copyLargeObjectContents(oids, source, client);
 }

@@ -7,6 +7,7 @@ import assert from 'node:assert/strict';
 import type { Client, DatabaseError } from 'pg';
 import { type Cells, LARGE_OBJECTS, type MergedTable, type RowChange } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
+import { copyLargeObjectContents } from '../../postgres/catalog/large-object-contents.ts';
 import {
   deleteLargeObjectComments,
   deleteLargeObjects,
@@ -14,7 +15,7 @@ import {
   LARGE_OBJECT_CLASS,
   listLargeObjects,
 } from '../../postgres/catalog/large-objects.ts';
-import { byteaDigestSql, quoteName } from '../../postgres/sql-text.ts';
+import { quoteName } from '../../postgres/sql-text.ts';
 import { type ConflictMessage, conflictMessage } from '../core/conflict-messages.ts';
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from '../core/conflicts.ts';
 import { COLUMNS, compareLargeObjects, Oids, readLargeObjects } from '../diff/large-objects.ts';
@@ -42,14 +43,6 @@ const OWN_ALIKE = `WITH objects AS (
 const COMMENT_ON = `INSERT INTO pg_description (objoid, classoid, objsubid, description)
   SELECT oid, ${LARGE_OBJECT_CLASS}, 0, text
   FROM unnest($1::oid[], $2::text[]) AS comments (oid, text) WHERE text IS NOT NULL`;
-
-/** The number of large object chunks to copy at a time, which is 1 MB. */
-const PAGES = 512;
-const PAGE = `concat_ws(' ', loid, pageno, ${byteaDigestSql('data')})`;
-const IS_BETWEEN =
-  'loid = ANY ($1::oid[]) AND (loid, pageno) > ($2::oid, $3::int4) AND (loid, pageno) <= ($4::oid, $5::int4)';
-const START = [0, -1] as const;
-const END = [2 ** 32 - 1, 2 ** 31 - 1] as const;
 
 /**
  * Merges large objects. Requires superuser sessions in the merge's transactions. `oids` are the objects that may
@@ -137,7 +130,7 @@ async function applyChanges(
   await deleteLargeObjectComments(ours, commented);
   await ours.query(COMMENT_ON, [commented, commented.map((oid) => wanted.get(oid)![COMMENT])]);
   const copied = withOther(CONTENT);
-  await copyContent(copied, theirs, ours);
+  await copyLargeObjectContents(copied, theirs, ours);
   // Read back and verify the large objects that the merge wrote. No trigger can affect them, so a mismatch is a bug.
   const found = await readLargeObjects(ours, [...deleted, ...copied]);
   for (const oid of [...deleted, ...copied]) {
@@ -244,49 +237,6 @@ async function own(ours: Client, [first, ...others]: readonly string[], cells: C
       'so nothing was merged';
     throw new StrataError('unavailable', `${message}: try again`, { cause: error });
   }
-}
-
-/** Copies the large objects' content from the source to the target, writing only the chunks that differ. */
-async function copyContent(oids: readonly string[], from: Client, to: Client): Promise<void> {
-  if (oids.length === 0) return;
-  await from.query(`DECLARE pages NO SCROLL CURSOR FOR
-    SELECT ctid::text AS place, loid, pageno, ${PAGE} AS page
-    FROM pg_largeobject WHERE loid = ANY ('{${oids.join()}}') ORDER BY loid, pageno`);
-  for (let [start, isLast] = [START as readonly [number, number], false]; !isLast;) {
-    const { rows } = await from.query<{ place: string; loid: number; pageno: number; page: string }>(
-      `FETCH ${PAGES} FROM pages`,
-    );
-    isLast = rows.length < PAGES;
-    const end = isLast ? END : ([rows.at(-1)!.loid, rows.at(-1)!.pageno] as const);
-    const range = [oids, ...start, ...end];
-    const pages = rows.map(({ page }) => page);
-    await to.query(`DELETE FROM pg_largeobject WHERE ${IS_BETWEEN} AND ${PAGE} <> ALL ($6::text[])`, [...range, pages]);
-    const same = await to.query<{ page: string }>(
-      `SELECT ${PAGE} AS page FROM pg_largeobject WHERE ${IS_BETWEEN}`,
-      range,
-    );
-    const here = new Set(same.rows.map(({ page }) => page));
-    await copyPages(
-      rows.flatMap(({ place, page }) => (here.has(page) ? [] : [place])),
-      from,
-      to,
-    );
-    start = end;
-  }
-  await from.query('CLOSE pages');
-}
-
-async function copyPages(places: readonly string[], from: Client, to: Client): Promise<void> {
-  if (places.length === 0) return;
-  const { rows } = await from.query<{ loid: number; pageno: number; data: Buffer }>(
-    'SELECT loid, pageno, data FROM pg_largeobject WHERE ctid = ANY ($1::tid[])',
-    [places],
-  );
-  await to.query('INSERT INTO pg_largeobject SELECT * FROM unnest($1::oid[], $2::int4[], $3::bytea[])', [
-    rows.map(({ loid }) => loid),
-    rows.map(({ pageno }) => pageno),
-    rows.map(({ data }) => data),
-  ]);
 }
 
 function grantsIn(cells: Cells): (readonly [role: string | null, right: string, mayGrant: boolean])[] {

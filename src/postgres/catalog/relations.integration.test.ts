@@ -4,6 +4,7 @@ import { after, before, describe, test } from 'node:test';
 import type { Client } from 'pg';
 import { noOlderPostgres } from '../../../test/clients/programs.ts';
 import { VanillaPostgres } from '../../../test/harness/vanilla.ts';
+import { copyLargeObjectContents } from './large-object-contents.ts';
 import { deleteLargeObjects, listLargeObjects } from './large-objects.ts';
 import { pick, read, type Selection } from './query.ts';
 import {
@@ -171,6 +172,23 @@ for (const version of [13, 18]) {
       await owner.query('DROP ROLE keeper; SELECT lo_create(1)');
       const { rows } = await owner.query(`SELECT length(lo_get(1)), obj_description(1, 'pg_largeobject') AS comment`);
       assert.deepEqual(rows, [{ length: 0, comment: null }]);
+    });
+
+    test('the contents of large objects are copied with their holes, into new and existing objects', async () => {
+      await owner.query('CREATE DATABASE copies');
+      const target = await postgres.connect('copies');
+      const pages = `SELECT count(*), sum(hashtext(concat_ws(' ', loid, pageno, data))) FROM pg_largeobject
+        WHERE loid IN (11, 12)`;
+      await owner.query('BEGIN ISOLATION LEVEL REPEATABLE READ');
+      for (const change of [
+        `SELECT lo_from_bytea(11, repeat('abc', 400000)::bytea), lo_create(12), lo_put(12, 1e12::int8, 'end')`,
+        `SELECT lo_truncate(lo_open(11, x'20000'::int), 5000), lo_put(12, 1e6::int8, 'middle')`,
+      ]) {
+        await owner.query(change);
+        await copyLargeObjectContents([11, 12], owner, target);
+        assert.deepEqual((await target.query(pages)).rows, (await owner.query(pages)).rows);
+      }
+      await owner.query('ROLLBACK');
     });
 
     test("a query sees its transaction's snapshot, and names and keys need no lock on the table", async () => {
