@@ -5,6 +5,7 @@ import {
   columns,
   CONSTRAINT,
   constraints,
+  detachingPartitions,
   INDEX,
   indexColumns,
   indexes,
@@ -118,6 +119,8 @@ export interface SchemaCatalog {
   readonly enums: readonly EnumType[];
   readonly typeMembers: readonly { readonly oid: number; readonly versions: MemberVersions }[];
   readonly attachedIndexes: readonly AttachedIndex[];
+  /** The partitions, including foreign ones, whose `DETACH PARTITION CONCURRENTLY` is unfinished. */
+  readonly detaching: readonly Named[];
   /** The keys of the objects to leave out, together with everything that depends on them. */
   readonly excludedKeys: readonly string[];
 }
@@ -239,6 +242,7 @@ export function catalogQueries(from: string, major: number): Record<string, stri
     typeMembers: `SELECT enumtypid::int8 AS oid, json_object_agg(oid, xmin) AS versions FROM pg_enum GROUP BY enumtypid
       UNION ALL SELECT reltype::int8, json_object_agg(attnum, a.xmin)
       FROM pg_class c JOIN pg_attribute a ON attrelid = c.oid WHERE relkind = 'c' GROUP BY reltype`,
+    detaching: detachingPartitions(NAMED).text,
     attachedIndexes: `SELECT nspname AS schema, relname AS name, ${indexKey('c.oid')} AS key,
         ${indexKey('inhparent')} AS "parentKey", indrelid::int8 AS table
       FROM pg_inherits JOIN pg_index ON indexrelid = inhrelid JOIN pg_class c ON c.oid = inhrelid

@@ -12,15 +12,13 @@ export interface FinishedDetaches {
 }
 
 export function finishDetaches(catalog: SchemaCatalog): FinishedDetaches {
-  const isPending = ({ oid, root, parents }: Table): boolean => root === oid && parents.length > 0;
-  const pending = catalog.tables.filter(isPending);
-  const oids = new Set(pending.map(({ oid }) => oid));
+  const oids = new Set(catalog.detaching.map(({ oid }) => oid));
   const { gone = [], kept = [] } = Object.groupBy(catalog.attachedIndexes, ({ table }) =>
     oids.has(table) ? 'gone' : 'kept',
   );
-  const tables = catalog.tables.map((table) => (isPending(table) ? withoutParent(table) : table));
+  const tables = catalog.tables.map((table) => (oids.has(table.oid) ? withoutParent(table) : table));
   const detached = new Set([
-    ...pending.map(({ schema, ownName }) => quoteName(schema, ownName)),
+    ...catalog.detaching.map(({ schema, ownName }) => quoteName(schema, ownName)),
     ...gone.map(({ schema, name }) => quoteName(schema, name)),
   ]);
   return { catalog: { ...catalog, tables, attachedIndexes: kept }, detached };

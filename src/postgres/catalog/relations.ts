@@ -22,6 +22,8 @@ const IN_SCHEMA = 'JOIN pg_namespace n ON n.oid = c.relnamespace';
 const WITH_TYPE = 'LEFT JOIN pg_type t ON t.oid = a.atttypid';
 const OWN_DEFAULT = 'pg_attrdef d WHERE d.adrelid = a.attrelid AND d.adnum = a.attnum';
 const IS_FOREIGN_KEY = `k.contype = 'f' AND k.conparentid = 0`;
+/** `pg_partition_root` stops at a pending detach. Postgres 13 lacks `pg_inherits.inhdetachpending`. */
+const IS_OWN_ROOT = 'pg_catalog.pg_partition_root(c.oid)::oid IS NOT DISTINCT FROM c.oid';
 const BY_NAME = 'n.nspname, c.relname';
 
 interface Source extends Filter {
@@ -43,6 +45,13 @@ export async function readRelation<S extends Selection>(
   const rows = await read(client, relations(selection, { where: 'c.oid = $1::regclass' }), [relation]);
   if (rows.length === 0) throw new Error(`relation ${relation} does not exist`);
   return rows[0]!;
+}
+
+/** Selects the relations with `RELATION.isDetaching`. It reads only the rows of pg_class that have a parent. */
+export function detachingPartitions<S extends Selection>(selection: S) {
+  return relations(selection, {
+    where: `c.oid = ANY (ARRAY(SELECT inhrelid FROM pg_inherits)) AND ${RELATION.isDetaching}`,
+  });
 }
 
 /** Selects sequences, which have the properties of both `RELATION` and `SEQUENCE`. */
@@ -268,7 +277,9 @@ export const RELATION = {
   isTable: sql<boolean>(`c.relkind IN ('r', 'p')`),
   isPartitioned: sql<boolean>(`c.relkind = 'p'`),
   /** False once `DETACH PARTITION CONCURRENTLY` has begun, because the parent then no longer has the table's rows. */
-  isPartition: sql<boolean>('c.relispartition AND pg_catalog.pg_partition_root(c.oid)::oid IS DISTINCT FROM c.oid'),
+  isPartition: sql<boolean>(`c.relispartition AND NOT (${IS_OWN_ROOT})`),
+  /** True from then until the detach is finished. The table may be foreign, and still has its parent in `parents`. */
+  isDetaching: sql<boolean>(`c.relispartition AND ${IS_OWN_ROOT}`),
   isLogged: sql<boolean>(`c.relpersistence = 'p'`),
   isUnlogged: sql<boolean>(`c.relpersistence = 'u'`),
   isTemporary: sql<boolean>(`c.relpersistence = 't'`),
