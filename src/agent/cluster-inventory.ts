@@ -3,6 +3,8 @@ import type { Client } from 'pg';
 import type { ClusterInventory, UncomparedRows } from '../api/agent.ts';
 import { NO_PASSWORD } from '../compute/admin/admin.ts';
 import { HAS_STORED_SECRETS } from '../compute/admin/inherited-secrets.ts';
+import { pick, sql } from '../postgres/catalog/query.ts';
+import { COLUMN, columns, RELATION, relations } from '../postgres/catalog/relations.ts';
 
 interface ClusterRow extends Omit<ClusterInventory, 'databases'> {
   readonly databaseNames: readonly string[];
@@ -64,16 +66,21 @@ const UNMERGED_OBJECTS = UNMERGED_CATALOGS.map(
   (catalog) => `SELECT tableoid, oid FROM ${catalog} WHERE oid >= 16384`,
 ).join(' UNION ALL ');
 
+const UNLOGGED_TABLES = relations(
+  {
+    ...pick(RELATION, 'schema', 'name'),
+    isEmpty: sql<boolean>('pg_relation_size(c.oid) = 0'),
+    columns: columns(sql<string>(`format('%I %s %s', ${COLUMN.name}, ${COLUMN.type}, a.attgenerated)`)).all,
+  },
+  { where: `${RELATION.kind} = 'r' AND ${RELATION.isUnlogged}` },
+);
+
 const DATABASE = `SELECT (
     SELECT COALESCE(
       json_object_agg(format('%s in database %I', pg_describe_object(catalog, id, 0), current_database()), ''), '{}')
     FROM (${UNMERGED_OBJECTS}) AS objects (catalog, id)
     WHERE NOT EXISTS (SELECT FROM pg_depend WHERE classid = catalog AND objid = id AND deptype = 'e')) AS definitions,
-  ARRAY(SELECT json_build_object('schema', nspname, 'name', relname, 'isEmpty', pg_relation_size(c.oid) = 0,
-      'columns', ARRAY(SELECT format('%I %s %s', attname, format_type(atttypid, atttypmod), attgenerated)
-        FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped))
-    FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-    WHERE relkind = 'r' AND relpersistence = 'u' ORDER BY nspname, relname) AS "unloggedTables",
+  ${UNLOGGED_TABLES.all} AS "unloggedTables",
   EXISTS (SELECT FROM pg_class WHERE relkind = 'S' AND relpersistence = 'u') AS "hasUnloggedSequences",
   ARRAY(SELECT json_build_object('description', format('the rows of materialized view %s', c.oid::regclass),
       'databaseOid', d.oid::int8, 'relfilenode', relfilenode::int8)

@@ -6,6 +6,8 @@
  */
 import type { Client } from 'pg';
 import type { MergedTable, MergeWarning, MergeWarningKind } from '../api/row-comparison.ts';
+import { not } from '../postgres/catalog/query.ts';
+import { COLUMN, columns, RELATION } from '../postgres/catalog/relations.ts';
 
 const MANY_ROWS = 100;
 const KINDS: readonly MergeWarningKind[] = ['drop', 'delete', 'rewrite', 'lock'];
@@ -54,14 +56,18 @@ const LOCKS = `SELECT classid AS catalog, COALESCE(relation, objid) AS oid,
     AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
   GROUP BY 1, 2`;
 
+const COLUMN_PARTS = columns(
+  { id: COLUMN.number, name: COLUMN.quotedName, hasData: not(COLUMN.isGenerated), isLocal: COLUMN.isLocal },
+  { where: RELATION.isTable },
+);
+
 const RELATIONS = `SELECT c.oid, nspname AS schema, relname AS name, type AS kind, identity,
     relfilenode AS file, reltuples AS "estimatedRows",
     (SELECT min(refobjid) FROM pg_depend
       WHERE classid = c.tableoid AND objid = c.oid AND refclassid = classid AND refobjid <> objid
         AND deptype IN ('a', 'i')) AS "parentOid",
     (SELECT COALESCE(json_agg(part), '[]') FROM (
-      SELECT 'column', attnum::int8, quote_ident(attname), attgenerated = '', attislocal FROM pg_attribute
-        WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND relkind IN ('r', 'p')
+      SELECT 'column', * FROM (${COLUMN_PARTS.text}) AS columns
       UNION ALL SELECT 'constraint', oid::int8, quote_ident(conname), false, conislocal FROM pg_constraint
         WHERE conrelid = c.oid AND contype NOT IN ('n', 't')
       UNION ALL SELECT 'index', i.oid::int8, quote_ident(i.relname), false, NOT i.relispartition

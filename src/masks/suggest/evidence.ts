@@ -3,6 +3,7 @@
  * sample. Only one table's sample is in memory at a time, and no sample leaves the worker.
  */
 import type { Client } from 'pg';
+import { COLUMN, CONSTRAINT, constraintColumns, RELATION, rootOf } from '../../postgres/catalog/relations.ts';
 import { FIRST_NORMAL_OID } from '../../postgres/relation.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { rejectionOf, withoutValues } from '../core/sessions.ts';
@@ -62,15 +63,15 @@ const PARTS_MAX = 8;
 /** The types whose values the draft does not read. */
 const OPAQUE_TYPES = /^(bytea|tsvector|xml|vector|geometry|geography|record)$/;
 
+const CHECKED_COLUMNS = constraintColumns(COLUMN.name, { orderBy: COLUMN.number }).all;
 const FACTS = `WITH RECURSIVE types (relation, name, type) AS (
     SELECT attrelid, attname, atttypid FROM pg_attribute
       WHERE attrelid >= ${FIRST_NORMAL_OID} AND atttypid >= ${FIRST_NORMAL_OID} AND attnum > 0
     UNION ALL SELECT relation, name, greatest(typbasetype, typelem) FROM types JOIN pg_type ON oid = type
       WHERE typbasetype <> 0 OR typelem <> 0)
-  SELECT kind, coalesce(pg_partition_root(relation)::oid, relation) AS "table", columns, detail FROM (
-    SELECT 'check', conrelid, ARRAY(SELECT attname::text FROM pg_attribute
-        WHERE attrelid = conrelid AND attnum = ANY (conkey)), ARRAY[pg_get_expr(conbin, conrelid)]
-      FROM pg_constraint WHERE contype = 'c' AND conrelid <> 0 AND (conislocal OR pg_partition_root(conrelid) IS NULL)
+  SELECT kind, ${rootOf('relation')} AS "table", columns, detail FROM (
+    SELECT 'check', conrelid, ${CHECKED_COLUMNS}::text[], ARRAY[pg_get_expr(conbin, conrelid)]
+      FROM pg_constraint k WHERE contype = 'c' AND conrelid <> 0 AND (conislocal OR pg_partition_root(conrelid) IS NULL)
     UNION ALL SELECT 'domain', relation, ARRAY[name::text], ARRAY[pg_get_expr(conbin, 0)]
       FROM types JOIN pg_constraint ON contypid = type AND contype = 'c'
     UNION ALL SELECT 'enum', relation, ARRAY[name::text], array_agg(enumlabel::text ORDER BY enumsortorder)
@@ -81,14 +82,12 @@ const FACTS = `WITH RECURSIVE types (relation, name, type) AS (
           ON classid = 'pg_class'::regclass AND objid = indexrelid AND refobjid = attrelid AND refobjsubid = attnum
           WHERE attrelid = indrelid), ARRAY[pg_get_expr(indpred, indrelid), (indisunique OR indisexclusion)::text]
       FROM pg_index WHERE indpred IS NOT NULL
-    UNION ALL SELECT 'referenced', confrelid, ARRAY[attname::text], '{}'
-      FROM pg_constraint JOIN pg_attribute ON attrelid = confrelid AND attnum = ANY (confkey)
-    UNION ALL SELECT 'bounds', partrelid, ARRAY(SELECT attname::text FROM pg_attribute JOIN pg_depend
-          ON classid = 'pg_class'::regclass AND objid = attrelid AND objsubid = attnum AND deptype = 'i'
-          WHERE attrelid = partrelid),
+    UNION ALL SELECT 'referenced', confrelid, ${CONSTRAINT.targetColumns}::text[], '{}'
+      FROM pg_constraint k WHERE contype = 'f'
+    UNION ALL SELECT 'bounds', partrelid, ${RELATION.partitionKey}::text[],
         ARRAY(SELECT pg_get_expr(relpartbound, oid) FROM pg_inherits JOIN pg_class ON oid = inhrelid
           WHERE inhparent = partrelid)
-      FROM pg_partitioned_table WHERE partstrat <> 'h' AND partdefid = 0
+      FROM pg_partitioned_table JOIN pg_class c ON c.oid = partrelid WHERE partstrat <> 'h' AND partdefid = 0
     UNION ALL SELECT 'distinct', c.oid, ARRAY[attname::text],
         ARRAY[(CASE WHEN n_distinct < 0 THEN -n_distinct * reltuples ELSE n_distinct END)::text]
       FROM pg_stats JOIN pg_namespace AS n ON nspname = schemaname

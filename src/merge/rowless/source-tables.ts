@@ -2,11 +2,12 @@
 import type { Client } from 'pg';
 import { RowCounter } from '../../api/merge/row-counter.ts';
 import type { RowTally } from '../../api/merge/rowless.ts';
-import { RELATION } from '../../postgres/catalog/relations.ts';
+import { not, pick, read } from '../../postgres/catalog/query.ts';
+import { RELATION, relations } from '../../postgres/catalog/relations.ts';
 import { arrayLiteral, ownRows } from '../../postgres/sql-text.ts';
 import { hasOldFile, oldCellOf } from '../core/added-column-values.ts';
 import type { MergedSides } from '../core/open-merge.ts';
-import { inScope } from '../core/scope.ts';
+import { inScope, scoped } from '../core/scope.ts';
 import { type Column, IS_USERS, readCells, readNamed, type Table } from '../core/tables.ts';
 import { compareRows } from '../diff/compare-rows.ts';
 import { scansOf } from '../diff/scans.ts';
@@ -45,6 +46,7 @@ export interface SourceTable {
 export const CHANGES_MAX = 100_000;
 const WRITERS_MAX = 10_000;
 
+/** The catalog model cannot read this: `xmin` and the whole row need pg_attribute itself, not its scoped CTE. */
 const ATTRIBUTES = `SELECT c.oid AS "tableOid", attnum AS number, nspname AS schema, relname AS "table",
     attname AS name, atttypid AS "typeOid", a.xmin::text,
     substring(attoptions::text FROM 'pg_attver=([0-9]+)') AS version,
@@ -52,8 +54,9 @@ const ATTRIBUTES = `SELECT c.oid AS "tableOid", attnum AS number, nspname AS sch
   FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_catalog.pg_attribute a ON attrelid = c.oid
   WHERE relkind IN ('r', 'p') AND attnum > 0 AND NOT attisdropped AND ${IS_USERS}`;
 
-const UNLOGGED = `SELECT nspname AS schema, relname AS name FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-  WHERE relkind IN ('r', 'p') AND relpersistence = 'u' AND NOT ${RELATION.isPartition} AND ${IS_USERS}`;
+const UNLOGGED = relations(pick(RELATION, 'schema', 'name'), {
+  where: `${RELATION.isTable} AND ${RELATION.isUnlogged} AND ${not(RELATION.isPartition)} AND ${IS_USERS}`,
+});
 
 export async function readAttributes(client: Client): Promise<Attributes> {
   return Map.groupBy((await client.query<Attribute>(inScope(client, ATTRIBUTES))).rows, (each) => each.tableOid);
@@ -64,7 +67,7 @@ export function attributeOf(all: Attributes, table: Table, column: Column): Attr
 }
 
 export async function readUnlogged(client: Client): Promise<Table[]> {
-  const { rows } = await client.query<{ schema: string; name: string }>(inScope(client, UNLOGGED));
+  const rows = await read(client, scoped(client, UNLOGGED));
   return rows.length === 0 ? [] : readNamed(client, rows);
 }
 
@@ -106,12 +109,12 @@ export function hasPart({ parts }: Table, { schema, name }: Table['parts'][numbe
 
 /** Returns the IDs of the source's transactions that wrote rows of the table, or none if there are too many to list. */
 async function writersOf({ base, theirs }: MergedSides, { before, after }: TablePair): Promise<string[]> {
-  const read = async (client: Client, side: Side): Promise<string[]> => {
+  const xidsOf = async (client: Client, side: Side): Promise<string[]> => {
     const rows = await versionsOf(side);
     const text = `SELECT DISTINCT xmin::text FROM (${rows}) AS t LIMIT ${WRITERS_MAX}`;
     return rows === '' ? [] : (await readCells(client, text)).map(([xid]) => xid!);
   };
-  const [old, all] = [new Set(await read(base, before)), await read(theirs, after)];
+  const [old, all] = [new Set(await xidsOf(base, before)), await xidsOf(theirs, after)];
   return all.length === WRITERS_MAX ? [] : all.filter((xid) => !old.has(xid));
 }
 
