@@ -1,7 +1,7 @@
 /**
  * A process's metrics, for `GET /metrics`. Recording a value only adds to a number. Text is produced only on request
  * (metrics-text.ts). Page reads and WAL writes record values, and every process loads this module, so Prometheus'
- * client library is too costly: it takes 40 times as long to record a value, and tens of milliseconds to load.
+ * client library is too costly: it takes 60 times as long to record a value, and tens of milliseconds to load.
  *
  * Names follow Prometheus' conventions: the unit comes last, and counters end in `_total`. Label values come from the
  * code, never from clients, so their cardinality is bounded.

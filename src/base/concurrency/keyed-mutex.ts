@@ -2,7 +2,8 @@
  * A keyed mutex. Work with the same key runs one task at a time, in request order. Different keys do not wait for each
  * other.
  *
- * A caller that awaits `run` resumes before the key's next task begins. With p-limit, the next task would begin first.
+ * A caller that awaits `run` resumes before the key's next task begins. With p-limit, async-lock and async-mutex's
+ * `runExclusive`, the next task would begin first, and a signal could not end one caller's wait.
  */
 export class KeyedMutex {
   readonly #tails = new Map<string, Promise<unknown>>();

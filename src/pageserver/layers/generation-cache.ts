@@ -2,6 +2,9 @@
  * A size-bounded, approximately LRU cache with cheap hits. It has two generations. New and reused entries go into the
  * young generation. When that holds half the limit, it becomes the old generation, and the previous old generation is
  * dropped.
+ *
+ * Every page read makes several lookups, which take twice as long in lru-cache, although that library misses less once
+ * the working set exceeds half the limit.
  */
 
 interface Entry<V> {
