@@ -32,7 +32,7 @@ import { follow, followBranch } from './branches/follow.ts';
 import { forwardedWrites } from './proxy/forwarded-writes.ts';
 import { getPage } from './storage/get-page.ts';
 import { growth } from './storage/growth.ts';
-import { heavyWrites } from './storage/heavy-writes.ts';
+import { cloudDisk, heavyWrites } from './storage/heavy-writes.ts';
 import { history } from './branches/history.ts';
 import { idleMemory } from './compute/idle-memory.ts';
 import { ingest } from './storage/ingest.ts';
@@ -129,6 +129,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   scale: sizes,
   growth,
   'heavy-writes': heavyWrites,
+  'cloud-disk': cloudDisk,
   space,
   'proxy-overhead': proxyOverhead,
   'forwarded-writes': forwardedWrites,
@@ -148,10 +149,8 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
 };
 
 const KNOWN = [...Object.keys(PART_QUESTIONS), ...Object.keys(QUESTIONS)];
-/** These take too long and too much disk space for a default run. */
-const ONLY_BY_NAME = ['large-database'];
-/** Maps former benchmark names, which `--only` still accepts, to the current names. */
-const FORMER_NAMES = new Map([['way-in', 'proxy-overhead']]);
+/** These take too long or too much disk space for a default run, or need root. */
+const ONLY_BY_NAME = ['large-database', 'cloud-disk'];
 
 interface Options {
   readonly quick: boolean;
@@ -187,9 +186,17 @@ const platformNames = names.filter((name) => name in QUESTIONS);
 if (
   platformNames.length > 0 ||
   names.some((name) => name.startsWith('shard-')) ||
-  ['space', 'proxy-overhead', 'pool', 'new-branch', 'cluster', 'sandbox', 'confinement', 'heavy-writes'].some((name) =>
-    names.includes(name),
-  )
+  [
+    'space',
+    'proxy-overhead',
+    'pool',
+    'new-branch',
+    'cluster',
+    'sandbox',
+    'confinement',
+    'heavy-writes',
+    'cloud-disk',
+  ].some((name) => names.includes(name))
 )
   requirePgbench();
 const env = syncDelay === 0 ? {} : slowDisk(syncDelay);
@@ -230,7 +237,7 @@ async function askPlatform(vanilla: Vanilla): Promise<void> {
  * because some benchmarks suspend a compute that others need.
  */
 function parseNames(text: string): string[] {
-  const given = text.split(',').map((name) => FORMER_NAMES.get(name) ?? name);
+  const given = text.split(',');
   const unknown = given.find((name) => !KNOWN.includes(name));
   if (unknown !== undefined) throw new InvalidArgumentError(`There is no question "${unknown}".`);
   return KNOWN.filter((name) => given.includes(name));

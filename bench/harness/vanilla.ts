@@ -30,13 +30,14 @@ const PASSWORD = 'vanilla';
 const STOP_TIMEOUT_MS = 120_000;
 
 /** Like `withVanilla`, with the memory settings that a managed service would choose for this machine. */
-export function withSizedVanilla<T>(use: (vanilla: Vanilla) => Promise<T>): Promise<T> {
+export function withSizedVanilla<T>(use: (vanilla: Vanilla) => Promise<T>, settings: Settings = {}): Promise<T> {
   const share = (fraction: number): string => `${Math.floor((totalmem() * fraction) / 2 ** 20)}MB`;
   return withVanilla(use, {}, findInstallation({}), {
     shared_buffers: share(1 / 4),
     effective_cache_size: share(3 / 4),
     maintenance_work_mem: share(1 / 16),
     max_wal_size: '16GB',
+    ...settings,
   });
 }
 
