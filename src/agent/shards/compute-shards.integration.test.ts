@@ -39,3 +39,14 @@ test("a shard's start continues its sequences or fails, unless only a user can r
   assert.match((await shards.finishStart('ep'))!, /needs md5/);
   assert.equal(await nextId(), drawn + 1);
 });
+
+test('a closed database does not fail the start of a shard, so that its owner can open it again', async () => {
+  await using postgres = new VanillaPostgres(15);
+  await postgres.initdb();
+  await postgres.start({ fsync: 'off' });
+  const fence = { spec: { database: { name: 'template0' } } };
+  const compute = { fence, openSession: (name: string) => postgres.connect(name) } as unknown as AnyCompute;
+  const fail = () => assert.fail();
+  const shards = new LocalComputeShards({ require: () => compute, requireWriter: fail, running: fail });
+  assert.match((await shards.finishStart('ep', 1))!, /not currently accepting connections/);
+});

@@ -59,9 +59,9 @@ export class LocalComputeShards implements ComputeShards {
 
   async finishStart(endpointId: string, lastCommitUs?: number): Promise<string | undefined> {
     const { fence, session } = this.#shard(endpointId);
-    if (lastCommitUs !== undefined) await clockAfter(await session(), lastCommitUs);
     const problems: string[] = [];
     try {
+      if (lastCommitUs !== undefined) await clockAfter(await session(), lastCommitUs);
       await continueSequences(await session(), fence.spec);
     } catch (error) {
       if (!(error instanceof DatabaseError) || TRANSIENT.test(error.code ?? '')) asConflict(error);

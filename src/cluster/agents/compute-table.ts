@@ -33,10 +33,11 @@ import {
 import { sendAllowedExtensions } from './allowed-extensions.ts';
 import { ExtensionPlacement } from './extension-placement.ts';
 import { chooseAgent, type PlacementWishes } from './placement.ts';
-import { UnloggedHolders } from './unlogged-holders.ts';
+import { UnloggedHolders, type UnloggedHoldersOptions } from './unlogged-holders.ts';
 import { UnloggedUpgrade, type UnloggedUpgradeOptions } from './unlogged-upgrade.ts';
 
-export interface ComputeTableOptions extends Pick<UnloggedUpgradeOptions, 'headOf'> {
+export interface ComputeTableOptions
+  extends Pick<UnloggedUpgradeOptions, 'headOf'>, Pick<UnloggedHoldersOptions, 'isRemoved'> {
   readonly link: LinkServer;
   readonly metadata: Metadata;
   readonly sealer: WalSealer;

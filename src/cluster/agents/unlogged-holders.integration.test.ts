@@ -38,7 +38,9 @@ async function twoAgents() {
   const sealer = new WalSealer(async () => {}, new AbortController().signal, log);
   const storage = { head: PLAIN };
   const headOf = async (timelineId: string) => (timelineId === TIMELINE ? storage.head : PLAIN);
-  const newTable = () => new ComputeTable({ link, metadata, sealer, complete: async (spec) => spec, headOf, log });
+  const isRemoved = (timelineId: string) => timelineId === 'removed';
+  const newTable = () =>
+    new ComputeTable({ link, metadata, sealer, complete: async (spec) => spec, headOf, isRemoved, log });
   const table = newTable();
   const join = async (limitBytes: number) => {
     const own = await cluster.dial('agent');
@@ -160,6 +162,12 @@ test('rows that a later primary has outdated bind no endpoint, and are discarded
   assert.equal(await first.disk.discarded.promise, 'a');
   await first.own.close();
   assert.equal(await startedOn(specOf('a'), newTable()), 'agent-2');
+});
+
+test('an agent discards the rows of a branch that was removed while it was down', async () => {
+  await using cluster = await twoAgents();
+  await cluster.first.hold([ROWS, { timelineId: 'removed', endpointId: 'ep-removed' }]);
+  assert.equal(await cluster.first.disk.discarded.promise, 'removed');
 });
 
 test('rows in the cache of an earlier release bind their endpoint, until the upgrade is finalized', async () => {

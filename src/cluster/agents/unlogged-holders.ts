@@ -22,6 +22,8 @@ export interface UnloggedHoldersOptions {
   /** Returns the agent that runs the timeline's primary. */
   readonly agentOfPrimary: (timelineId: string) => ClusterNode | undefined;
   readonly lastAgentOf: (endpointId: string) => ClusterNode | undefined;
+  /** Returns true if no branch has the timeline any longer. */
+  readonly isRemoved?: (timelineId: string) => boolean;
   readonly log: Logger;
 }
 
@@ -82,7 +84,7 @@ export class UnloggedHolders {
   }
 
   #read(node: ClusterNode): void {
-    const { agentOfPrimary, log } = this.#options;
+    const { agentOfPrimary, isRemoved, log } = this.#options;
     const heartbeat = node.session?.heartbeat;
     if (node.row.role !== 'agent' || heartbeat === undefined) return;
     const report = heartbeat.unlogged ?? NOTHING;
@@ -95,8 +97,9 @@ export class UnloggedHolders {
     } catch (error) {
       log.warn({ node: node.name, err: error }, 'could not record the unlogged tables that an agent holds');
     }
-    // Free the space of outdated rows. After a failure, the next heartbeat triggers a retry.
-    for (const { timelineId } of report.held.filter((each) => (agentOfPrimary(each.timelineId) ?? node) !== node)) {
+    // Free the space of outdated rows, and of deleted branches. After a failure, the next heartbeat triggers a retry.
+    for (const { timelineId } of report.held) {
+      if ((agentOfPrimary(timelineId) ?? node) === node && isRemoved?.(timelineId) !== true) continue;
       const files = node.invocations.service<ComputeFiles>('computeFiles');
       files.discardWal(timelineId).catch(() => {});
     }

@@ -164,7 +164,7 @@ function liveBranchOf(timelineId: string) {
 function connectAgents(
   parts: ControlParts,
   { pageservers, groups }: Pick<ConnectedStorage, 'pageservers' | 'groups'>,
-  headLsn: Storage['headLsn'],
+  headLsn: StorageAdmin['headLsn'],
   cleanup: RoleContext['cleanup'],
 ): ComputeTable {
   const { link, metadata, identity: token, issuer, log } = parts;
@@ -182,6 +182,8 @@ function connectAgents(
   const table: ComputeTable = new ComputeTable({
     ...{ link, metadata, log },
     sealer: new WalSealer(seal, closing.signal, log),
+    isRemoved: (timelineId) =>
+      !metadata.has(db.selectFrom('branches').select('id').where('timeline_id', '=', timelineId)),
     headOf: async (timelineId) => pageservers.client.basebackup(timelineId, await headLsn(timelineId)),
     complete: async (spec, { holder }) => ({
       ...withoutAddresses(spec),

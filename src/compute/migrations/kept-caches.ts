@@ -7,6 +7,7 @@
  */
 import { existsSync, readFileSync, renameSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
+import { StrataError } from '../../base/errors.ts';
 import type { Logger } from '../../base/log.ts';
 import { CONTROL_FILE_PATH } from '../../postgres/control-file.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
@@ -52,14 +53,27 @@ export async function migrateKeptCaches(host: Host): Promise<void> {
       try {
         if (exists && mark.bootId === bootId() && (await new LocalRelations(instanceDir).hasUnlogged()))
           await holdUnlogged(host, { timelineId: mark.timelineId, endpointId, instanceDir }, mark);
-      } finally {
-        rmSync(markFile);
+      } catch (error) {
+        if (!isOfHost(error)) rmSync(markFile);
+        throw error;
       }
+      rmSync(markFile);
       if (exists) discardInstance(instanceDir);
     } catch (error) {
+      if (isOfHost(error)) {
+        const problem = `could not keep the unlogged tables in ${join(host.computesDir, endpointId)}`;
+        const advice = 'fix that and start again, or remove the directory to abandon their rows';
+        throw new StrataError('unavailable', `${problem} (${error.message}): ${advice}`, { cause: error });
+      }
       host.log.warn({ endpoint: endpointId, err: error }, 'could not read the compute cache of an earlier release');
     }
   }
+}
+
+/** Returns true for a failure such as a full disk, which says nothing about the cache. A missing file is corruption. */
+function isOfHost(error: unknown): error is Error {
+  const { syscall, code } = error as NodeJS.ErrnoException;
+  return syscall !== undefined && code !== 'ENOENT';
 }
 
 async function holdUnlogged({ held, user }: Host, compute: StoppedCompute, mark: EarlierMark): Promise<void> {

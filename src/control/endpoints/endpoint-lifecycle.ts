@@ -655,7 +655,7 @@ export class EndpointLifecycle {
         spec = { ...spec, catalog };
         return { ...compute, catalog: await this.#context.computeAdmin.applyCatalog(endpointId, catalog) };
       } catch (error) {
-        await computes.kill(endpointId, false);
+        await computes.kill(endpointId, false, true);
         throw error;
       }
     };

@@ -62,7 +62,7 @@ export class ShardStarts {
     try {
       await this.#prepare(spec);
     } catch (error) {
-      await this.#context.computes.kill(endpointId, false);
+      await this.#context.computes.kill(endpointId, false, true);
       throw error;
     }
     return started;

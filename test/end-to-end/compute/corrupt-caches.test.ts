@@ -4,6 +4,7 @@
  */
 import assert from 'node:assert/strict';
 import { appendFileSync, closeSync, globSync, openSync, readFileSync, rmSync, statSync, truncateSync } from 'node:fs';
+import { writeFile } from 'node:fs/promises';
 import { existsSync, renameSync, writeFileSync, writeSync } from 'node:fs';
 import { basename, dirname, join } from 'node:path';
 import { after, before, suite, test } from 'node:test';
@@ -292,11 +293,13 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
   });
 });
 
-/** Leaves the files as a crash does just before the carry-over writes its record. */
-function interruptCarryOver(computesDir: string): Promise<void> {
+/** Fails the carry-over for lack of space. Then leaves the files as a crash does just before it writes its record. */
+async function interruptCarryOver(computesDir: string): Promise<void> {
   const log = createLog({ name: 'test', level: 'silent' });
   const held = new HeldUnlogged(computesDir, log);
   const hold = held.hold.bind(held);
+  held.hold = () => writeFile('/dev/full', 'record');
+  await assert.rejects(migrateKeptCaches({ computesDir, held, user: undefined, log }), /ENOSPC.*start again/);
   return new Promise((crashed, reject) => {
     held.hold = async (...args) => {
       await hold(...args);
