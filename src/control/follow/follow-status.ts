@@ -57,7 +57,7 @@ export function describeFollow({ context: { metadata, now }, follows }: StatusPa
       table: `${schema}.${name}`,
       copied_at: formatTimestampMs(copiedAtMs),
     })),
-    notes: [...branchNotes(follows, row), ...slotNotes(follows, row)],
+    notes: [...lastingNotes(follows, row), ...outageNotes(follows, row)],
     created_at: formatTimestampMs(row.created_at),
     ...(row.copied_at !== null && { copied_at: formatTimestampMs(row.copied_at) }),
     ...(row.watch !== null && { watch: describeCutoverWatch(row) }),
@@ -140,24 +140,23 @@ function problemsOf({ state, error, failing_since: since, ...follow }: Follow): 
   return [[holds, `check the source's free disk space, and its long transactions; wait for the branch, ${orEnd}`]];
 }
 
-/** Returns the notes on what the branch lacks. A cutover must accept these, but not the notes on slots. */
-export function branchNotes({ reconciler }: Follows, row: FollowRow): string[] {
+/** Returns the notes that a cutover must accept. */
+export function lastingNotes({ reconciler }: Follows, row: FollowRow): string[] {
   const run = row.stopped_at === null ? reconciler.runOf(row.id) : undefined;
-  return [...new Set([...(run?.progress?.notes ?? []), ...(run?.contentNotes ?? []), ...(run?.cutoverNotes ?? [])])];
+  const ofBranch = [...(run?.progress?.notes ?? []), ...(run?.contentNotes ?? []), ...(run?.cutoverNotes ?? [])];
+  const awaited = reconciler.watchOf(row.id)?.slot?.awaitedStandbys;
+  const ofSlots = reconciler.leftovers
+    .ofProject(row.project_id)
+    .map((left) => `in ${left.source_label}: ${describeLeftover(left).reason}; ${leftoverAdvice(left)}`);
+  if (awaited !== undefined) ofSlots.push(`${awaitedStandbysProblem(awaited)}; ${START_THE_STANDBYS}`);
+  return [...new Set([...ofBranch, ...ofSlots])];
 }
 
-function slotNotes({ reconciler }: Follows, { id, project_id: projectId }: FollowRow): string[] {
-  const watch = reconciler.watchOf(id);
-  const awaited = watch?.slot?.awaitedStandbys;
-  const notes = reconciler.leftovers
-    .ofProject(projectId)
-    .map((row) => `in ${row.source_label}: ${describeLeftover(row).reason}; ${leftoverAdvice(row)}`);
-  if (awaited !== undefined) notes.push(`${awaitedStandbysProblem(awaited)}; ${START_THE_STANDBYS}`);
-  if (watch?.isCurrent === false && reconciler.runOf(id)?.failure !== undefined) {
-    const problem = 'Strata can neither read nor drop its slot now, so the source may keep more WAL than is shown';
-    notes.push(`${problem}; if its disk is filling up, run there: ${removalSql(id)}`);
-  }
-  return notes;
+/** This note can outlast an outage by some seconds. It is no risk of a cutover, which itself needs the source. */
+function outageNotes({ reconciler }: Follows, { id }: FollowRow): string[] {
+  if (reconciler.watchOf(id)?.isCurrent !== false || reconciler.runOf(id)?.failure === undefined) return [];
+  const problem = 'Strata can neither read nor drop its slot now, so the source may keep more WAL than is shown';
+  return [`${problem}; if its disk is filling up, run there: ${removalSql(id)}`];
 }
 
 function stateOf(row: FollowRow): Follow['state'] {

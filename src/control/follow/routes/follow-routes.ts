@@ -3,7 +3,7 @@ import type { Follow } from '../../../api/v2/follow/follows.ts';
 import { WATCH_SECONDS_DEFAULT } from '../../../api/v2/follow/late-writes.ts';
 import { StrataError } from '../../../base/errors.ts';
 import { DEFAULT_ROLE_NAME } from '../../core/identifiers.ts';
-import { branchNotes, describeFollow, describeFollowFor } from '../follow-status.ts';
+import { describeFollow, describeFollowFor, lastingNotes } from '../follow-status.ts';
 import { remoteHostOf, whileConnected } from '../../routes/answers.ts';
 import { requireAccepted } from '../../core/consent.ts';
 import { noteRisks } from '../follows.ts';
@@ -63,7 +63,7 @@ export function registerFollows({ serve, control }: ApiScope): void {
   serve('POST /projects/:project/follow/cutover', async (request, reply) => {
     const { params, body } = request;
     const { checksums = true, timeout_seconds: seconds = CUTOVER_TIMEOUT_SECONDS, passwords = {} } = body ?? {};
-    requireAccepted(noteRisks(branchNotes(follows, follows.get(params.project))));
+    requireAccepted(noteRisks(lastingNotes(follows, follows.get(params.project))));
     // Cancel the cutover if the client disconnects. Otherwise it could complete later, when the source happens to have
     // no writes.
     const signal = whileConnected(reply, new StrataError('conflict', 'the cutover was cancelled'));
