@@ -1283,6 +1283,11 @@ test("a change to the rows of an extension's own table, or of a table without co
     conflicts.map(({ kind, table }) => `${kind} ${table}`),
     ['unproven added', 'unproven bare', 'unproven emptied', 'unproven updated'],
   );
+  const picked = await mergeAgain('unmergeable', { pick: [{ table: 'bare' }] });
+  assert.deepEqual(
+    picked.conflicts.map(({ kind, table }) => `${kind} ${table}`),
+    ['unproven bare'],
+  );
 });
 
 for (const [group, refused] of Object.entries({

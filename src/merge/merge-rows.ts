@@ -468,9 +468,9 @@ class Merger {
       this.#hasNewLabels = await hasNewLabels(sides);
       this.#editedTables = await findEditedRows(sides, tables, roles[0], this.#conflicts);
     }
-    if (this.#isClean && !isPicked && this.#merge.isSchemaOnly !== true) {
-      const files = writtenFiles(comparison, databaseOids);
-      await doubtUnmergedRows({ sides, written: files, rights: this.#rights, role: roles[0] }, this.#conflicts);
+    if (this.#isClean && this.#merge.isSchemaOnly !== true) {
+      const asked = { written: writtenFiles(comparison, databaseOids), picked: this.#merge.pick };
+      await doubtUnmergedRows({ ...asked, sides, rights: this.#rights, role: roles[0] }, this.#conflicts);
     }
     if (this.#isClean && !isSame && this.#merge.isUndo === true)
       this.#conflicts.notes.push(...(await allowMissingValues(sides, this.#role, [...tables, own])));

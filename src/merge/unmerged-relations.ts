@@ -11,6 +11,7 @@ import type { MergedSides } from './core/open-merge.ts';
 import { inScope, scoped } from './core/scope.ts';
 import { readCells } from './core/tables.ts';
 import { asPlatformWith, type MergeRole, type UserPrivileges } from './core/user-privileges.ts';
+import { isNamed } from './diff/compare-databases.ts';
 import { afterScripts, REPEAT } from './extension-rows.ts';
 
 /**
@@ -49,6 +50,8 @@ export interface UnmergedRows {
   readonly sides: MergedSides;
   /** The files that were written since the base, if they are known. */
   readonly written: readonly string[] | undefined;
+  /** The selected tables of a cherry-pick or revert. */
+  readonly picked: readonly { readonly table: string }[] | undefined;
   readonly rights: UserPrivileges | undefined;
   /** The temporary role of the session to the base. */
   readonly role: MergeRole | undefined;
@@ -62,11 +65,13 @@ export async function notesOnLeftOut(theirs: Client): Promise<string[]> {
  * Doubts each change of the source to the rows of an extension's own table, or of a table without columns. What an
  * extension's script wrote is no such change. The session to the base must be writable.
  */
-export async function doubtUnmergedRows({ sides, written, rights, role }: UnmergedRows, conflicts: Conflicts) {
+export async function doubtUnmergedRows(asked: UnmergedRows, conflicts: Conflicts): Promise<void> {
+  const { sides, written, picked, rights, role } = asked;
   const { base, theirs } = sides;
   const inBase = async (name: string) => (await asPlatformWith(rights, [base], () => read(base, NAMED, [name])))[0];
   const tables = [];
   for (const table of await read(theirs, scoped(theirs, UNMERGED))) {
+    if (picked?.some((each) => isNamed(table, each.table)) === false) continue;
     const isUnwritten = written?.includes(String(table.file)) === false;
     if (!isUnwritten || (await inBase(quoteName(table.schema, table.name)))?.file !== table.file) tables.push(table);
   }
