@@ -1290,6 +1290,12 @@ test("a change to the rows of an extension's own table, or of a table without co
   );
 });
 
+test('a merge leaves the comments on the objects of a new extension to its script', async () => {
+  const { statements, conflicts } = await merge('commented', [{ theirs: 'CREATE EXTENSION seg' }]);
+  assert.deepEqual([conflicts, statements.filter((sql) => /^COMMENT ON (?!EXTENSION)/.test(sql))], [[], []]);
+  assert.equal(await run('commented_ours', `SELECT obj_description('case_0.seg_lt'::regproc)`), 'less than');
+});
+
 for (const [group, refused] of Object.entries({
   conversions: REFUSED_CONVERSIONS,
   rows: REFUSED,

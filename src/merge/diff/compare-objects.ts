@@ -228,7 +228,7 @@ const IMPLIED_FOR_ALL: Readonly<Record<string, readonly string[]>> = {
  * Returns true if the pg-delta fact (a schema object or a part of one) belongs to an extension. Grants on an
  * extension's objects count as the user's.
  */
-function isOfExtension(facts: FactBase, { id, parent }: Fact): boolean {
+export function isOfExtension(facts: FactBase, { id, parent }: Fact): boolean {
   if (id.kind === 'acl') return false;
   if (facts.outgoingEdges(id).some(({ kind }) => kind === 'memberOfExtension')) return true;
   const whole = parent && facts.get(parent);

@@ -8,6 +8,7 @@ import { type ConflictMessage, conflictMessage } from '../core/conflict-messages
 import { BOTH_SIDES, type Conflicts, type FoundConflict } from '../core/conflicts.ts';
 import { areAmong, mergeLabels } from './merge-labels.ts';
 import { mergePrivileges } from './merge-privileges.ts';
+import { isOfExtension } from '../diff/compare-objects.ts';
 import { PRINTED_ATTRIBUTES, stableDefinition } from '../diff/same-definition.ts';
 import { redacted } from '../diff/secrets.ts';
 
@@ -63,6 +64,7 @@ class FactMerge {
     const removed: Fact[] = [];
     for (const delta of deltas) {
       if (delta.verb === 'add') {
+        if (this.#isScriptComment(delta.fact)) continue;
         // Roles are normally not merged, but add one that the target lacks, because merged objects may belong to it
         // (new-roles.ts).
         const { id } = delta.fact;
@@ -91,6 +93,12 @@ class FactMerge {
     }
     this.#dropOrphans();
     return this.#core.buildFactBase([...this.#facts.values()], [...this.#edges.values()]);
+  }
+
+  /** The extension's script writes the comments on its new objects, which only a superuser could set again. */
+  #isScriptComment(fact: Fact): boolean {
+    const { base, theirs } = this.#sides;
+    return fact.id.kind === 'comment' && !base.has(fact.parent!) && isOfExtension(theirs, fact);
   }
 
   #add(fact: Fact): void {
