@@ -217,7 +217,7 @@ export interface TimelineList {
 export interface WalUpload {
   /** All WAL before this LSN is in the object store, in segments or batches. It can lie inside a record. */
   readonly storedLsn: Lsn;
-  /** The age of the oldest committed WAL after `storedLsn`, or 0 if there is none. */
+  /** The age of the oldest WAL after `storedLsn` that may have been acknowledged, or 0 if there is none. */
   readonly delayMs: number;
   /** True if WAL is waiting, and the last attempt to upload it failed. */
   readonly isFailing: boolean;

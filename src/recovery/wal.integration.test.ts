@@ -248,6 +248,26 @@ test('commits continue during an outage of the store, which shows as a delay', a
   assert.deepEqual(await uploadOf(cluster, timeline), { storedLsn: endOf(9), delayMs: 0, isFailing: false });
 });
 
+test('WAL that a lost leader has left uncommitted shows as a delay, until it is stored', async (context) => {
+  const [bucket, timeline] = [new Bucket(), newTimeline()];
+  const cluster = await bucket.start(context, { count: 3 });
+  const proposer = await cluster.elect({ timeline });
+  const client = await cluster.client(0);
+  context.after(() => client.close());
+  const status = () => client.status(timeline.tenantId, timeline.timelineId);
+  await proposer.waitEqual(AbortSignal.timeout(60_000));
+  for (const index of [1, 2]) await cluster.stopOne(index);
+  proposer.append(START_LSN, bytesOf(0, 5));
+  await eventually(async () => (await status()).flushLsn === endOf(5));
+  assert.equal((await uploadOf(cluster, timeline)).delayMs, 0, 'a connected leader has acknowledged none of it');
+  await proposer.close();
+  await eventually(async () => (await uploadOf(cluster, timeline)).delayMs > 0);
+  await cluster.startOne(1);
+  await commit(cluster, timeline, 5, 9);
+  assert(await store(cluster));
+  assert.deepEqual(await uploadOf(cluster, timeline), { storedLsn: endOf(9), delayMs: 0, isFailing: false });
+});
+
 test("a deleted timeline's WAL leaves the batches, and that of the others stays", async (context) => {
   const [bucket, kept, deleted] = [new Bucket(), newTimeline(), newTimeline()];
   const storeAccess = { ownerEpoch: 0, uploadIntervalMs: NEVER_MS };

@@ -131,7 +131,7 @@ export class BatchUploader implements ContinuousUpload {
 
   status(timeline: Timeline): WalUpload {
     const wal = this.#timelines.get(timeline.identity.timelineId) ?? new UnstoredWal(timeline);
-    const { storedLsn, sinceMs, isUnreadable } = wal;
+    const { storedLsn, sinceMs = wal.undecidedSinceMs, isUnreadable } = wal;
     if (sinceMs === undefined) return { storedLsn, delayMs: 0, isFailing: false };
     return { storedLsn, delayMs: Math.ceil(performance.now() - sinceMs), isFailing: this.#isFailing || isUnreadable };
   }

@@ -17,6 +17,7 @@ export class UnstoredWal {
   /** A caller waits for the WAL before this LSN. */
   wantedLsn: Lsn = 0;
   #batchedLsn: Lsn = 0;
+  #advancedAtMs: number | undefined;
   /** Consecutive ranges of WAL, each with the `performance.now` time at which its first byte was committed. */
   readonly #arrivals: { endLsn: Lsn; readonly atMs: number }[] = [];
 
@@ -39,8 +40,15 @@ export class UnstoredWal {
     return this.#arrivals[0]?.atMs;
   }
 
+  /** Like `sinceMs`, for WAL that a crashed leader has left uncommitted, and may have acknowledged. */
+  get undecidedSinceMs(): number | undefined {
+    const { hasLeader, flushLsn, commitLsn } = this.timeline;
+    return !hasLeader && flushLsn > Math.max(commitLsn, this.storedLsn) ? this.#advancedAtMs : undefined;
+  }
+
   /** Notes the timeline's commit LSN. Returns true if there is new WAL to store. */
   advance(nowMs: number): boolean {
+    this.#advancedAtMs = nowMs;
     const { commitLsn } = this.timeline;
     const delayMs = nowMs - (this.sinceMs ?? nowMs);
     const last = this.#arrivals.at(-1);
