@@ -17,11 +17,8 @@ import { TestPlatform, withoutVerification } from '../../test/harness/platform.t
 import { type DiskAccount, diskAccountOf } from './disk-account.ts';
 import { elapsedMs } from './measure.ts';
 
-/**
- * How long storage must stay idle before the benchmark assumes that its background work is done. Compaction can start
- * up to ten seconds after writes pause, so this must be longer.
- */
-const IDLE_CHECK_MS = 12_000;
+/** How long storage must stay idle before the benchmark assumes that its background work is done. */
+const IDLE_CHECK_MS = 5_000;
 /** Storage counts as idle if all its processes together use less than this fraction of a core. */
 const IDLE_SHARE = 0.03;
 
@@ -179,7 +176,10 @@ export class BenchedPlatform {
         readonly wal: readonly { readonly not_in_pages_size: number }[];
         readonly object_store?: { readonly pending_size: number };
       }>(['status']);
-      const isDone = wal.every((lag) => lag.not_in_pages_size === 0) && (store?.pending_size ?? 0) === 0;
+      const isDone =
+        wal.every((lag) => lag.not_in_pages_size === 0) &&
+        (store?.pending_size ?? 0) === 0 &&
+        /^strata_compaction_pending_bytes(\{.*\})? 0$/m.test(await this.#metrics());
       const busySeconds = this.#storageCpuSeconds();
       const waitedMs = performance.now() - beginMs;
       await sleep(idleMs);

@@ -4,7 +4,6 @@
  * threads. The main thread's CPU time is the serial part, which limits the rate on a machine with enough cores.
  */
 import { createLog } from '../../src/base/log.ts';
-import { IngestThreads } from '../../src/pageserver/ingest/threaded-ingest.ts';
 import type { TimelinesOptions } from '../../src/pageserver/store/timelines.ts';
 import { threadCount } from '../../src/pageserver/thread-pool.ts';
 import { ThreadFlusher } from '../../src/pageserver/upkeep/flusher.ts';
@@ -20,8 +19,7 @@ interface Round {
 
 export async function catchUp({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const log = createLog({ name: 'bench', level: 'warn' });
-  const threads = new IngestThreads(log, threadCount());
-  const flusher = new ThreadFlusher(log, threadCount() + 1);
+  const flusher = new ThreadFlusher(log, threadCount());
   const inThreads: TimelinesOptions['flush'] = (layer, options) => flusher.flush(layer, options);
   const rows: Row[] = [];
   let branchCount = 0;
@@ -33,7 +31,7 @@ export async function catchUp({ quick }: { readonly quick: boolean }): Promise<R
         isThreaded ? inThreads : undefined,
       );
       const numbers = Array.from({ length: timelineCount }, () => branchCount++);
-      return ingestInto({ ...recorded, ...reopened }, numbers, isThreaded ? threads : undefined);
+      return ingestInto({ ...recorded, ...reopened }, numbers);
     };
     // Warm up the JIT in all threads.
     await measure(1, false);
@@ -67,22 +65,16 @@ export async function catchUp({ quick }: { readonly quick: boolean }): Promise<R
         },
       );
     }
-  }).finally(() => Promise.all([threads.stop(), flusher.rest()]));
+  }).finally(() => flusher.rest());
   return rows;
 }
 
 /** Ingests the recorded WAL concurrently into one new branch for each of the numbers. */
-async function ingestInto(
-  recorded: RecordedCluster,
-  numbers: readonly number[],
-  threads?: IngestThreads,
-): Promise<Round> {
+async function ingestInto(recorded: RecordedCluster, numbers: readonly number[]): Promise<Round> {
   const timelines = await Promise.all(numbers.map((number) => branchOf(recorded, number)));
   const [mainBefore, allBefore] = [process.threadCpuUsage(), process.cpuUsage()];
   const ms = await elapsedMs(() =>
-    Promise.all(
-      timelines.map((timeline) => ingestAll({ ...recorded, timeline }, threads).then(() => timeline.flush())),
-    ),
+    Promise.all(timelines.map((timeline) => ingestAll({ ...recorded, timeline }).then(() => timeline.flush()))),
   );
   const [main, all] = [process.threadCpuUsage(mainBefore), process.cpuUsage(allBefore)];
   for (const { timelineId } of timelines) await recorded.store.delete(timelineId);

@@ -2,17 +2,14 @@
  * Sets up the pageserver's store without a platform. It imports a fresh cluster, and records the WAL of many small
  * changes from a real server, ready to ingest.
  */
-import assert from 'node:assert/strict';
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { MAX_WAL_BYTES } from '../../src/api/safekeeper-protocol.ts';
 import { createLog } from '../../src/base/log.ts';
 import { ThreadCompactor } from '../../src/pageserver/upkeep/compactor.ts';
 import { importDataDirectory } from '../../src/pageserver/import/import.ts';
 import { inspectDataDirectory } from '../../src/pageserver/import/import-check.ts';
 import { Ingest } from '../../src/pageserver/ingest/ingest.ts';
-import type { IngestThreads } from '../../src/pageserver/ingest/threaded-ingest.ts';
 import { replayValue } from '../../src/pageserver/timeline/replay.ts';
 import type { Timeline } from '../../src/pageserver/timeline/timeline.ts';
 import { Timelines } from '../../src/pageserver/store/timelines.ts';
@@ -108,8 +105,7 @@ export async function withRecordedCluster<T>(
 }
 
 /** Ingests the rest of the recorded WAL as the WAL receiver does, but without the network. */
-export async function ingestAll(recorded: RecordedCluster, threads?: IngestThreads): Promise<void> {
-  const { timeline, startLsn, wal } = recorded;
+export async function ingestAll({ timeline, startLsn, wal }: RecordedCluster): Promise<void> {
   const { lastRecordLsn, lastRecordStartLsn } = timeline;
   const reader = new WalReader(lastRecordLsn, timeline.pgVersion, { prevLsn: lastRecordStartLsn });
   const ingest = new Ingest(timeline);
@@ -120,24 +116,7 @@ export async function ingestAll(recorded: RecordedCluster, threads?: IngestThrea
       timeline.freezeIfFull();
     }
     await (timeline.writable() ?? new Promise<void>((resolve) => setImmediate(resolve)));
-    if (threads?.isAvailable(wal.length - at) !== true) continue;
-    await ingestInThread(recorded, threads, ingest);
-    return ingestAll(recorded, threads);
   }
-}
-
-/** Ingests WAL in a worker thread for as long as the thread accepts it. */
-async function ingestInThread(recorded: RecordedCluster, threads: IngestThreads, ingest: Ingest): Promise<void> {
-  const { timeline, startLsn, wal } = recorded;
-  const onFailure = (): never => assert.fail('the ingest thread has failed');
-  const threaded = threads.takeOver(ingest, { timeline, onProgress() {}, onFailure });
-  for (let at = timeline.lastRecordLsn - startLsn; at < wal.length; at += MAX_WAL_BYTES) {
-    const chunk = { lsn: startLsn + at, commitLsn: startLsn + wal.length, bytes: wal.subarray(at, at + MAX_WAL_BYTES) };
-    if (!threaded.accepts(chunk)) break;
-    await threaded.push(chunk);
-    await timeline.writable();
-  }
-  await threaded.finish();
 }
 
 async function runWorkload(

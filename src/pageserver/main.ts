@@ -37,7 +37,6 @@ import { removeUnfinished, restoreAtStart, restoreTimeline } from './remote/rest
 import { type StoreLimits, Timelines, type TimelinesOptions } from './store/timelines.ts';
 import { TenantRemotes } from './tenants/tenant-remotes.ts';
 import { Tenants } from './tenants/tenants.ts';
-import { IngestThreads } from './ingest/threaded-ingest.ts';
 import { threadCount } from './thread-pool.ts';
 import { readWalOfAny, WalReceiver } from './ingest/wal-receiver.ts';
 
@@ -121,9 +120,7 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
   try {
     const limits = config.limits ?? {};
     const compactor = new ThreadCompactor();
-    const ingestThreads = new IngestThreads(log, threads);
-    // The main thread ingests too, so there is one more flush thread than there are ingest threads.
-    const flusher = new ThreadFlusher(log, threads === 0 ? 0 : threads + 1);
+    const flusher = new ThreadFlusher(log, threads);
     const readsEnabled = enableBackgroundReads(config.libraryDirs ?? []).catch((error: unknown) =>
       log.warn({ err: error }, 'could not load the addon for background disk reads; a slow read delays all projects'),
     );
@@ -141,7 +138,6 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
     const receiver = new WalReceiver({
       safekeepers,
       groupSize: config.cluster?.safekeeperGroupSize,
-      threads: ingestThreads,
       token: identity,
       timelines,
       log,
@@ -219,7 +215,6 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
         dropCaches: async () => {
           await timelines.rest();
           await compactor.rest();
-          await ingestThreads.rest();
           await flusher.rest();
           await pages.rest();
         },
@@ -236,7 +231,6 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
         clearInterval(garbageTimer);
         await Promise.all([rpc.close(), pages.close()]);
         await receiver.stop();
-        await ingestThreads.stop();
         await eviction?.stop();
         await timelines.close();
         await flusher.rest();

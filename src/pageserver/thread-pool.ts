@@ -1,5 +1,5 @@
 /**
- * A pool of worker threads that run jobs of one kind: ingest, flushes or building pages.
+ * A pool of worker threads that run jobs of one kind: flushes or building pages.
  *
  * Threads are only an optimization. They share no mutable data with the main thread, and a job that fails for any
  * reason resolves to undefined, after which the main thread does the work itself. A thread starts only when all others

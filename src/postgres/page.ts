@@ -50,6 +50,18 @@ export class PageError extends Error {
   override readonly name = 'PageError';
 }
 
+let viewedPage: Buffer | undefined;
+let pageView: DataView = new DataView(new ArrayBuffer(0));
+
+/** Returns a DataView of the page. It is cached, because consecutive operations use the same page. */
+export function viewOfPage(page: Buffer): DataView {
+  if (viewedPage !== page) {
+    viewedPage = page;
+    pageView = new DataView(page.buffer, page.byteOffset, page.length);
+  }
+  return pageView;
+}
+
 // --- Page header fields ---
 
 export function pageLsn(page: Buffer): Lsn {
@@ -286,7 +298,7 @@ export function pageRepairFragmentation(page: Buffer): void {
   let total = 0;
   let lastUsed = 0;
   // Read the line pointers through a DataView for speed, because redo of every prune record reads all of them.
-  const view = new DataView(page.buffer, page.byteOffset, page.length);
+  const view = viewOfPage(page);
   for (let i = 1, at = PAGE_HEADER_SIZE; i <= lineCount; i++, at += ITEM_ID_SIZE) {
     const id = view.getUint32(at, true);
     if (((id >>> 15) & 3) === LP_UNUSED) {
@@ -361,7 +373,7 @@ export function pageIndexMultiDelete(page: Buffer, offsets: ArrayLike<number>): 
 
   for (let i = 0; i < retained; i++) setItemId(page, i + 1, retainedIds[i]!);
   put16(page, 12, PAGE_HEADER_SIZE + retained * ITEM_ID_SIZE);
-  if (retained > 0) compactify(page, new DataView(page.buffer, page.byteOffset, page.length), retained);
+  if (retained > 0) compactify(page, viewOfPage(page), retained);
   else put16(page, 14, special);
 }
 
@@ -486,11 +498,12 @@ function moveItemsUp(page: Buffer, start: number, shift: number, onlyWithStorage
   const upper = pageUpper(page);
   page.copyWithin(upper + shift, upper, start);
   put16(page, 14, upper + shift);
-  const lineCount = pageMaxOffset(page);
-  for (let i = 1; i <= lineCount; i++) {
-    const id = itemId(page, i);
+  const view = viewOfPage(page);
+  const end = PAGE_HEADER_SIZE + pageMaxOffset(page) * ITEM_ID_SIZE;
+  for (let at = PAGE_HEADER_SIZE; at < end; at += ITEM_ID_SIZE) {
+    const id = view.getInt32(at, true);
     if ((id & 0x7fff) <= start && (!onlyWithStorage || id >>> 17 !== 0)) {
-      setItemId(page, i, (id & ~0x7fff) | (((id & 0x7fff) + shift) & 0x7fff));
+      view.setInt32(at, (id & ~0x7fff) | (((id & 0x7fff) + shift) & 0x7fff), true);
     }
   }
 }

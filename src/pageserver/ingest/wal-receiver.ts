@@ -8,8 +8,6 @@
  * A record that cannot be ingested stops only its own timeline. The error is logged once, appears in the timeline's
  * status, and fails requests that wait for an LSN. Corrupt WAL is first requested from the other safekeepers.
  *
- * A timeline with a large backlog is ingested in a worker thread, if one is free (threaded-ingest.ts).
- *
  * Invariant: each timeline has at most one stream at a time, which starts at the end of the last ingested record.
  */
 
@@ -27,7 +25,6 @@ import { WalReader } from '../../postgres/wal/reader.ts';
 import type { WalRecord } from '../../postgres/wal/record.ts';
 import { attemptRead, UncachedError } from '../disk/kernel-cache.ts';
 import { type Handover, Ingest } from './ingest.ts';
-import type { IngestThreads, ThreadedIngest } from './threaded-ingest.ts';
 import { LayerCorruptError } from '../layers/block.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import type { Timelines } from '../store/timelines.ts';
@@ -42,8 +39,6 @@ export interface WalReceiverOptions {
   readonly log: Logger;
   /** Repairs a corrupt layer that ingest has tried to read. */
   readonly repair?: (damage: LayerCorruptError) => Promise<void>;
-  /** Worker threads for timelines that lag behind. If absent, the main thread ingests all WAL. */
-  readonly threads?: IngestThreads;
   readonly idleMs?: number;
 }
 
@@ -74,10 +69,8 @@ interface Reception {
   /** The end of the received WAL, which may lie beyond the last complete record. */
   receivedLsn: Lsn;
   ingest: Ingest | undefined;
-  /** What a worker thread, or an `Ingest` whose record was aborted, has left for the next `Ingest`. */
+  /** What an `Ingest` whose record was aborted has left for the next `Ingest`. */
   handover: Handover | undefined;
-  /** No worker thread takes over ingest before this LSN. */
-  threadFromLsn: Lsn;
   /** The currently open WAL stream, if any. */
   stream: Stream | undefined;
   /**
@@ -353,8 +346,7 @@ export class WalReceiver {
     this.#stopped.signal.addEventListener('abort', onStop, { once: true });
     const idleMs = this.#options.idleMs ?? IDLE_MS;
     const idle = setTimeout(() => aborter.abort(), idleMs);
-    let reader = readerAtEnd(timeline);
-    let threaded: ThreadedIngest | undefined;
+    const reader = new WalReader(fromLsn, timeline.pgVersion, { prevLsn: timeline.lastRecordStartLsn });
     const { waiters } = timeline;
     const onConnected = (hurry: (lsn: Lsn) => void): void => {
       waiters.onWait = hurry;
@@ -368,21 +360,10 @@ export class WalReceiver {
         if (chunk.bytes.length === 0) continue;
         idle.refresh();
         stream.waitingSinceMs = undefined;
-        if (threaded?.accepts(chunk) === false) {
-          const unfinished = await threaded.finish();
-          threaded = undefined;
-          reader = readerAtEnd(timeline);
-          for (const { lsn, bytes } of unfinished) reader.push(lsn, bytes);
-        }
-        if (threaded === undefined) {
-          reader.push(chunk.lsn, chunk.bytes);
-          const ingested = this.#ingestAll(reader, reception, timeline, signal);
-          if (!(await ingested.finally(() => timelines.moved(timeline)))) return;
-          this.#progressed(reception, reader.pushLsn);
-          threaded = this.#startThread(reception, timeline, stream, chunk);
-        }
-        // A thread that has just taken over also gets the chunk, for the incomplete record at its end.
-        if (threaded !== undefined) await threaded.push(chunk);
+        reader.push(chunk.lsn, chunk.bytes);
+        const ingested = this.#ingestAll(reader, reception, timeline, signal);
+        if (!(await ingested.finally(() => timelines.moved(timeline)))) return;
+        this.#progressed(reception, reader.pushLsn);
         await timeline.writable();
         await timelines.memoryRoom(signal);
         stream.waitingSinceMs = performance.now();
@@ -396,7 +377,6 @@ export class WalReceiver {
       throw new StrataError('internal', error.message, { cause: error });
     } finally {
       clearTimeout(idle);
-      await threaded?.finish();
       waiters.onWait = undefined;
       this.#stopped.signal.removeEventListener('abort', onStop);
       reception.stream = undefined;
@@ -410,29 +390,6 @@ export class WalReceiver {
     reception.damagedAt.clear();
     if (receivedLsn >= highestCommit(reception)) reception.stallCount = 0;
     this.#options.timelines.relieveMemory();
-  }
-
-  /** Moves ingest to a worker thread if the backlog is large and a thread is free. `chunk` has just been ingested. */
-  #startThread(reception: Reception, timeline: Timeline, stream: Stream, chunk: WalChunk): ThreadedIngest | undefined {
-    const { threads, timelines } = this.#options;
-    const { ingest, commitLsns, receivedLsn, threadFromLsn } = reception;
-    // The thread starts at the end of the last record, which must therefore lie in this chunk.
-    if (ingest === undefined || timeline.lastRecordLsn <= Math.max(chunk.lsn, threadFromLsn)) return undefined;
-    if (timeline.isStopped || threads?.isAvailable(commitLsns[stream.safekeeper]! - receivedLsn) !== true)
-      return undefined;
-    reception.ingest = undefined;
-    return threads.takeOver(ingest, {
-      timeline,
-      onProgress: (lsn, handover) => {
-        reception.handover = handover;
-        timelines.moved(timeline);
-        this.#progressed(reception, lsn);
-      },
-      onFailure: (untilLsn) => {
-        reception.threadFromLsn = untilLsn;
-        stream.aborter.abort();
-      },
-    });
   }
 
   /** Ingests all complete records in `reader`. Returns false if it stopped early, so that the stream must restart. */
@@ -600,11 +557,6 @@ class NotPrepared extends Error {
   }
 }
 
-/** Returns a reader for the WAL after the timeline's last record. */
-function readerAtEnd({ lastRecordLsn, lastRecordStartLsn, pgVersion }: Timeline): WalReader {
-  return new WalReader(lastRecordLsn, pgVersion, { prevLsn: lastRecordStartLsn });
-}
-
 function attemptIngest(abortCount: number, ingest: Ingest, record: WalRecord): void {
   attemptRead(abortCount, () => ingest.ingest(record));
 }
@@ -625,7 +577,6 @@ function newReception(timelineId: string, commitLsns: Lsn[]): Reception {
     receivedLsn: 0,
     ingest: undefined,
     handover: undefined,
-    threadFromLsn: 0,
     stream: undefined,
     stallCount: 0,
     silentAt: undefined,

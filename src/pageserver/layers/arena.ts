@@ -12,10 +12,10 @@ import { viewOf } from './copy-bytes.ts';
 export const ARENA_BYTES_MAX = 4 * 1024 * 1024;
 const ARENA_BYTES_MIN = 16 * 1024;
 /**
- * The most released memory blocks (arenas) to pool for reuse, which is enough for one large in-memory layer. Any
- * further blocks are freed.
+ * The most released memory blocks (arenas) to pool for reuse, which is enough for the largest in-memory layer and its
+ * copy. Any further blocks are freed.
  */
-const FREE_COUNT_MAX = 16;
+const FREE_COUNT_MAX = 96;
 /** The pooled memory blocks are freed if none has been requested for this long. */
 const FREE_MS = 5_000;
 

@@ -149,7 +149,7 @@ export class LayerSection implements StoredValues {
     let values: Buffer | undefined;
     let valuesNumber = -1;
     for (let number = 0; number < this.#index.firstKeys.count; number++) {
-      const block = this.#keyBlock(number);
+      const block = this.#keyBlock(number, false);
       for (let i = 0; i < block.keys.count; i++) {
         const entries: LayerEntry[] = [];
         let left: ArrayBufferLike[] = NO_MEMORY;

@@ -50,7 +50,6 @@ const LENGTH = 2;
 const LSN_LOW = 3;
 const LSN_HIGH = 4;
 const HEAD_WORDS = 5;
-const KEY_FIELDS = 6;
 const CACHE_LINE_WORDS = 16;
 /**
  * An entry of an in-memory layer is addressed by one number. Its low `WORD_BITS` bits are the entry's offset, in 32-bit
@@ -81,16 +80,9 @@ export interface MemoryLayerCopy {
   readonly keys: KeyRowsCopy;
   /** The number of entries, excluding discarded ones. */
   readonly entryCount: number;
-  /** The used part of each arena. */
   readonly arenas: readonly ArrayBuffer[];
-}
-
-/** Consecutive entries of an in-memory layer, in a form that can be sent to another thread. */
-export interface LayerEntries {
-  /** The fields of each distinct key: kind, spc, db, rel, fork and blk. */
-  readonly keys: Uint32Array<ArrayBuffer>;
-  /** The entries, laid out as in an arena. The word for an entry's row holds the number of its key in `keys`. */
-  readonly words: Int32Array<ArrayBuffer>;
+  /** The number of words used in each arena. */
+  readonly arenaEnds: readonly number[];
 }
 
 export class MemoryLayer implements ValueSource {
@@ -111,8 +103,6 @@ export class MemoryLayer implements ValueSource {
    */
   #arenaWords = 0;
   readonly #arenaEnds: number[] = [];
-  /** Where the entries begin that `takeNewEntries` has not returned yet. */
-  #taken = { arena: 0, word: 0 };
   #newestLsn: Lsn = 0;
   #sizeBytes = 0;
   /**
@@ -130,25 +120,31 @@ export class MemoryLayer implements ValueSource {
   }
 
   /** Makes a layer from the result of `copy`. The layer can only be flushed. */
-  static from({ lsnStart, keys, entryCount, arenas }: MemoryLayerCopy): MemoryLayer {
+  static from({ lsnStart, keys, entryCount, arenas, arenaEnds }: MemoryLayerCopy): MemoryLayer {
     const layer = new MemoryLayer(lsnStart, 0);
     layer.#keys = KeyRows.from(keys);
     layer.#entryCount = entryCount;
     layer.#arenas = arenas.map(arenaOf);
-    layer.#arenaEnds.push(...layer.#arenas.map(({ words }) => words.length));
+    layer.#arenaEnds.push(...arenaEnds);
     layer.#arenaWords = layer.#arenaEnds.pop() ?? 0;
     return layer;
   }
 
-  /** Copies the layer, and yields to the event loop after each arena. The layer must not change meanwhile. */
+  /**
+   * Copies the layer into arenas of the pool, and yields to the event loop after each one. The layer must not change
+   * meanwhile.
+   */
   async copy(): Promise<MemoryLayerCopy> {
     const arenas: ArrayBuffer[] = [];
+    const arenaEnds = [...this.#arenaEnds, this.#arenaWords];
     for (const [number, { words }] of this.#arenas.entries()) {
-      arenas.push(words.slice(0, this.#arenaEnds[number] ?? this.#arenaWords).buffer);
+      const copy = takeArena(words.byteLength, 0).words;
+      copy.set(words.subarray(0, arenaEnds[number]));
+      arenas.push(copy.buffer as ArrayBuffer);
       await yieldToOthers();
     }
     const entryCount = this.#entryCount - this.#discardedCount;
-    return { lsnStart: this.lsnStart, keys: this.#keys.copy(), entryCount, arenas };
+    return { lsnStart: this.lsnStart, keys: this.#keys.copy(), entryCount, arenas, arenaEnds };
   }
 
   get isEmpty(): boolean {
@@ -193,60 +189,6 @@ export class MemoryLayer implements ValueSource {
     clearRecordLinks(bytes, offset + RECORD_HEADER_BYTES);
     if (isBase) this.#keys.restart(row);
     this.#count(row, length);
-    return this.#sizeBytes - before;
-  }
-
-  /** Returns a copy of the entries that were stored since the last call. None of them may have been discarded. */
-  takeNewEntries(): LayerEntries {
-    const { arena: first, word } = this.#taken;
-    const parts = this.#arenas
-      .slice(first)
-      .map(({ words }, i) => words.subarray(i === 0 ? word : 0, this.#arenaEnds[first + i] ?? this.#arenaWords));
-    this.#taken = { arena: this.#arenaEnds.length, word: this.#arenaWords };
-    const words = new Int32Array(Buffer.allocUnsafeSlow(parts.reduce((sum, part) => sum + part.byteLength, 0)).buffer);
-    let end = 0;
-    for (const part of parts) {
-      words.set(part, end);
-      end += part.length;
-    }
-    const keys: number[] = [];
-    /** For each row, the number of its key in `keys` plus one, or 0 if it has none yet. */
-    const numbers = new Int32Array(this.#keys.count);
-    for (let at = 0; at < end; at += HEAD_WORDS + wordsOf(words[at + LENGTH]!)) {
-      const row = words[at + ROW]!;
-      if (numbers[row] === 0) {
-        const { kind, spc, db, rel, fork, blk } = this.#keys.keyOf(row);
-        numbers[row] = keys.push(kind, spc, db, rel, fork, blk) / KEY_FIELDS;
-      }
-      words[at + ROW] = numbers[row]! - 1;
-    }
-    return { keys: new Uint32Array(keys), words };
-  }
-
-  /**
-   * Stores the entries that `takeNewEntries` returned for another layer, as `put` would one by one. Returns the
-   * increase in `sizeBytes`.
-   */
-  putAll({ keys, words }: LayerEntries): number {
-    const before = this.#sizeBytes;
-    const rows = new Int32Array(keys.length / KEY_FIELDS);
-    for (let i = 0, at = 0; i < rows.length; i++, at += KEY_FIELDS) {
-      rows[i] = this.#rowOf(keys[at]!, keys[at + 1]!, keys[at + 2]!, keys[at + 3]!, keys[at + 4]!, keys[at + 5]!);
-    }
-    const from = new DataView(words.buffer);
-    for (let at = 0; at < words.length; at += HEAD_WORDS + wordsOf(words[at + LENGTH]!)) {
-      const number = words[at + ROW]!;
-      const row = rows[number]!;
-      const length = words[at + LENGTH]!;
-      const start = (at + HEAD_WORDS) * 4;
-      const offset = this.#addEntry(row, words[at + LSN_HIGH]! * TWO_32 + (words[at + LSN_LOW]! >>> 0), length);
-      copyBytes(from, start, this.#arena.view, offset, length);
-      if (needsNoPrior(from.getUint8(start))) {
-        this.#keys.restart(row);
-        // The entries already have the image that a frequently changed page needs.
-        if (this.#hot.length > 0) this.#hot = this.#hot.filter((hot) => hot !== row);
-      } else if (holdsPages(keys[number * KEY_FIELDS]!)) this.#count(row, length);
-    }
     return this.#sizeBytes - before;
   }
 

@@ -29,16 +29,25 @@
 
 import { maxAlign } from '../../postgres/lsn.ts';
 import {
+  ITEM_ID_SIZE,
+  LP_NORMAL,
   itemLength,
+  makeItemId,
   pageIndexTupleDelete,
   pageIndexTupleOverwrite,
   pageInit,
+  pageLower,
   pageMaxOffset,
+  pageUpper,
+  setPageLower,
+  setPageUpper,
+  viewOfPage,
 } from '../../postgres/page.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { findBlock } from '../../postgres/wal/record.ts';
 import type { WalBlock, WalRecord } from '../../postgres/wal/record.ts';
+import { copyBytes, viewOf } from '../layers/copy-bytes.ts';
 import {
   ITEM_POINTER_SIZE,
   PAGE_CONTENTS,
@@ -101,11 +110,15 @@ const META_MAGIC = 0x053162;
 const META_SIZE = 48;
 
 /**
- * Scratch space for a B-tree page under construction and for a posting list's item pointers. Redo is synchronous, so
- * all records can share it.
+ * Scratch space for a B-tree page and a tuple under construction, and for a posting list's item pointers. Redo is
+ * synchronous, so all records can share it.
  */
 const scratchPage = Buffer.alloc(BLOCK_SIZE);
+const scratchPageView = viewOf(scratchPage);
 const scratchTids = Buffer.alloc(BLOCK_SIZE);
+const scratchTidsView = viewOf(scratchTids);
+const scratchTuple = Buffer.alloc(BLOCK_SIZE);
+const scratchTupleView = viewOf(scratchTuple);
 
 /**
  * Replays a B-tree WAL record on one of the pages that it references, selected by `blockId`. Returns false if the page
@@ -240,7 +253,8 @@ function splitLeft(page: Buffer, record: WalRecord, block: WalBlock, newItemOnLe
     if (newItemOnLeft && from === newItemOffset && newItem !== undefined) {
       addItem(left, record, newItem, 0, newItem.length, to++);
     }
-    addItem(left, record, page, itemStart(page, record, from), itemLength(page, from), to++);
+    appendToCopy(page, record, itemStart(page, record, from), itemLength(page, from));
+    to++;
   }
   if (newItemOnLeft && from === newItemOffset && newItem !== undefined) {
     addItem(left, record, newItem, 0, newItem.length, to++);
@@ -286,12 +300,12 @@ function deduplicate(page: Buffer, record: WalRecord, block: WalBlock): void {
       if (items === 0) throw misfit(record, `empty run of tuples at ${from}`);
       let length = 0;
       for (let i = 0; i < items; i++) length = collectTids(page, itemStart(page, record, from + i), length);
-      const posting = formPosting(page, base, scratchTids, length);
-      addItem(merged, record, posting, 0, posting.length, to++);
+      addItem(merged, record, scratchTuple, 0, formPosting(page, base, length), to++);
       interval++;
       from += items;
     } else {
-      addItem(merged, record, page, base, tupleSize(page, base), to++);
+      appendToCopy(page, record, base, tupleSize(page, base));
+      to++;
       from++;
     }
   }
@@ -426,6 +440,17 @@ function startCopy(page: Buffer, record: WalRecord): Buffer {
   return scratchPage;
 }
 
+/** Appends the item at `start` of `page` to the page of `startCopy`. It is several times faster than `addItem`. */
+function appendToCopy(page: Buffer, record: WalRecord, start: number, length: number): void {
+  const lower = pageLower(scratchPage);
+  const upper = pageUpper(scratchPage) - ((length + 7) & ~7);
+  if (lower + ITEM_ID_SIZE > upper) throw misfit(record, `an item of ${length} bytes does not fit the page`);
+  copyBytes(viewOfPage(page), start, scratchPageView, upper, length);
+  scratchPageView.setUint32(lower, makeItemId(upper, LP_NORMAL, length), true);
+  setPageLower(scratchPage, lower + ITEM_ID_SIZE);
+  setPageUpper(scratchPage, upper);
+}
+
 function setOpaque32(page: Buffer, record: WalRecord, field: number, value: number): void {
   page.writeUInt32LE(value, specialOffset(page, record, OPAQUE_SIZE) + field);
 }
@@ -486,34 +511,34 @@ function collectTids(page: Buffer, tuple: number, length: number): number {
   const posting = isPosting(page, tuple);
   const from = posting ? tuple + readBlockId(page, tuple) : tuple;
   const bytes = (posting ? postingCount(page, tuple) : 1) * ITEM_POINTER_SIZE;
-  page.copy(scratchTids, length, from, from + bytes);
+  copyBytes(viewOfPage(page), from, scratchTidsView, length, bytes);
   return length + bytes;
 }
 
 /**
- * Returns a copy of the tuple at `base`, with its heap pointers replaced by `length` bytes of `tids`
- * (_bt_form_posting).
+ * Copies the tuple at `base` to `scratchTuple`, with its heap pointers replaced by `length` bytes of `scratchTids`
+ * (_bt_form_posting). Returns its size.
  */
-function formPosting(page: Buffer, base: number, tids: Buffer, length: number): Buffer {
+function formPosting(page: Buffer, base: number, length: number): number {
   const keySize = isPosting(page, base) ? readBlockId(page, base) : tupleSize(page, base);
   const count = length / ITEM_POINTER_SIZE;
   const size = count > 1 ? maxAlign(keySize + length) : keySize;
-  const tuple = Buffer.alloc(size);
-  page.copy(tuple, 0, base, base + keySize);
-  const info = (tuple.readUInt16LE(TUPLE_INFO) & ~TUPLE_SIZE_MASK) | size;
+  copyBytes(viewOfPage(page), base, scratchTupleView, 0, keySize);
+  const info = (scratchTuple.readUInt16LE(TUPLE_INFO) & ~TUPLE_SIZE_MASK) | size;
   if (count > 1) {
-    tuple.writeUInt16LE(info | TUPLE_AM_BIT, TUPLE_INFO);
-    writeItemPointer(tuple, keySize, count | IS_POSTING, 0);
-    tids.copy(tuple, keySize, 0, length);
+    scratchTuple.writeUInt16LE(info | TUPLE_AM_BIT, TUPLE_INFO);
+    writeItemPointer(scratchTuple, keySize, count | IS_POSTING, 0);
+    copyBytes(scratchTidsView, 0, scratchTupleView, keySize, length);
+    for (let at = keySize + length; at < size; at++) scratchTupleView.setUint8(at, 0);
   } else {
-    tuple.writeUInt16LE(info & ~TUPLE_AM_BIT, TUPLE_INFO);
-    tids.copy(tuple, 0, 0, ITEM_POINTER_SIZE);
+    scratchTuple.writeUInt16LE(info & ~TUPLE_AM_BIT, TUPLE_INFO);
+    copyBytes(scratchTidsView, 0, scratchTupleView, 0, ITEM_POINTER_SIZE);
   }
-  return tuple;
+  return size;
 }
 
 /**
- * Returns a copy of the B-tree posting tuple at page offset `tuple`, with `count` of its heap pointers removed. The WAL
+ * Copies the posting tuple at page offset `tuple` to `scratchTuple`, with `count` of its heap pointers removed. The WAL
  * record lists the positions to remove at offset `lost`, as ascending u16 values.
  */
 function shrinkPosting(record: WalRecord, page: Buffer, tuple: number, lost: number, count: number): Buffer {
@@ -529,10 +554,10 @@ function shrinkPosting(record: WalRecord, page: Buffer, tuple: number, lost: num
       continue;
     }
     const from = list + i * ITEM_POINTER_SIZE;
-    page.copy(scratchTids, length, from, from + ITEM_POINTER_SIZE);
+    copyBytes(viewOfPage(page), from, scratchTidsView, length, ITEM_POINTER_SIZE);
     length += ITEM_POINTER_SIZE;
   }
   if (next !== count || length === 0)
     throw misfit(record, `posting list of ${all} heap pointers is too short to remove ${count}`);
-  return formPosting(page, tuple, scratchTids, length);
+  return scratchTuple.subarray(0, formPosting(page, tuple, length));
 }

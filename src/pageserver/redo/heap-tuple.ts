@@ -72,6 +72,12 @@ export function putCtid(bytes: Buffer, tuple: number, block: number, offset: num
   putU16(bytes, offset, tuple + CTID + 4);
 }
 
+/** Sets a tuple's xmax to the transaction ID at offset `at` of `from`. */
+export function putXmax(page: Buffer, tuple: number, from: Buffer, at: number): void {
+  putU16(page, getU16(from, at), tuple + XMAX);
+  putU16(page, getU16(from, at + 2), tuple + XMAX + 2);
+}
+
 /** Clears a tuple's xmax flags, and then sets those given by a record's infobits (fix_infomask_from_infobits). */
 export function setXmaxBits(page: Buffer, tuple: number, infobits: number): void {
   let infomask = getU16(page, tuple + INFOMASK) & ~(XMAX_BITS | MOVED);
@@ -98,6 +104,7 @@ export function setHotUpdated(page: Buffer, tuple: number, on: boolean): void {
 
 /** Sets the tuple's command ID to FirstCommandId and clears the combo flag, because WAL does not carry command IDs. */
 export function clearCommandId(page: Buffer, tuple: number): void {
-  page.fill(0, tuple + CID, tuple + CID + 4);
+  putU16(page, 0, tuple + CID);
+  putU16(page, 0, tuple + CID + 2);
   putU16(page, getU16(page, tuple + INFOMASK) & ~COMBOCID, tuple + INFOMASK);
 }

@@ -33,6 +33,7 @@ import {
   pageUpper,
   setPageFlag,
   setPagePrunable,
+  viewOfPage,
 } from '../../postgres/page.ts';
 import { FORK_VM } from '../../postgres/relation.ts';
 import { versionFacts } from '../../postgres/version.ts';
@@ -59,6 +60,7 @@ import {
   isLockedOnly,
   putCtid,
   putU16,
+  putXmax,
   setHotUpdated,
   setXmaxBits,
 } from './heap-tuple.ts';
@@ -154,7 +156,7 @@ function redoDelete(page: Buffer, record: WalRecord, block: WalBlock): void {
   const tuple = heapTupleAt(page, offset);
   setXmaxBits(page, tuple, bytes[main + 6]!);
   setHotUpdated(page, tuple, false);
-  if ((flags & DELETE_IS_SUPER) === 0) bytes.copy(page, tuple + XMAX, main, main + 4);
+  if ((flags & DELETE_IS_SUPER) === 0) putXmax(page, tuple, bytes, main);
   else page.writeUInt32LE(0, tuple + XMIN);
   clearCommandId(page, tuple);
   setPagePrunable(page, record.xid);
@@ -181,7 +183,7 @@ function redoUpdateOld(page: Buffer, record: WalRecord, newBlk: number, hot: boo
   const tuple = heapTupleAt(page, getU16(bytes, main + 4));
   setXmaxBits(page, tuple, bytes[main + 6]!);
   setHotUpdated(page, tuple, hot);
-  bytes.copy(page, tuple + XMAX, main, main + 4);
+  putXmax(page, tuple, bytes, main);
   clearCommandId(page, tuple);
   putCtid(page, tuple, newBlk, getU16(bytes, main + 12));
   setPagePrunable(page, record.xid);
@@ -265,7 +267,7 @@ function redoLock(page: Buffer, record: WalRecord, block: WalBlock): void {
     setHotUpdated(page, tuple, false);
     putCtid(page, tuple, block.blk, offset);
   }
-  bytes.copy(page, tuple + XMAX, main, main + 4);
+  putXmax(page, tuple, bytes, main);
   clearCommandId(page, tuple);
 }
 
@@ -283,17 +285,6 @@ function redoInplace(page: Buffer, record: WalRecord, block: WalBlock): void {
 
 const scratch: Buffer = Buffer.alloc(BLOCK_SIZE);
 const scratchView = viewOf(scratch);
-let viewedPage = scratch;
-let pageView = scratchView;
-
-/** Returns a cached DataView of the page. Consecutive records and the tuples of a multi-insert use the same page. */
-function viewOfPage(page: Buffer): DataView {
-  if (viewedPage !== page) {
-    viewedPage = page;
-    pageView = viewOf(page);
-  }
-  return pageView;
-}
 
 /**
  * Builds a tuple from the header and body in `record.bytes[at, end)`, and adds it at `offset`. `xmaxAt` is the record

@@ -33,6 +33,7 @@ export function stateMetrics({ timelines, receiver, remote }: StateMetricsOption
       lagMaxBytes,
     ),
     gauge('strata_unwritten_pages_bytes', 'Page changes that are held only in memory', timelines.memoryBytes),
+    gauge('strata_compaction_pending_bytes', 'Layers waiting to be compacted', timelines.compaction.pendingBytes),
     ...(status === undefined
       ? []
       : [

@@ -11,6 +11,7 @@
 
 import assert from 'node:assert/strict';
 import { mkdir, rm } from 'node:fs/promises';
+import { totalmem } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { BASE_LEASE_KIND } from '../../api/bases.ts';
@@ -64,8 +65,8 @@ export interface StoreLimits {
   readonly memoryBytesMax: number;
   /** The most full in-memory layers of one timeline that may await their flush before its ingest pauses. */
   readonly frozenLayersMax: number;
-  /** A timeline is compacted early once its descendants have replayed this many records in long chains. */
-  readonly inheritedReplayMax: number;
+  /** The fewest records that reads must replay in long chains before they can cause a compaction. */
+  readonly replayCountMin: number;
   readonly blockCacheBytes: number;
   readonly pageCacheBytes: number;
   readonly openFilesMax: number;
@@ -80,21 +81,24 @@ export interface StoreLimits {
    */
   readonly largeMergeBytes: number;
   /**
-   * A compaction that was deferred because of heavy ingest starts once the timeline has received little WAL for this
-   * long.
+   * A compaction that was deferred because of heavy ingest starts once the timeline has received little WAL for at
+   * least this long.
    */
   readonly mergePauseMs: number;
   /** How long a lease on an LSN lasts without renewal. */
   readonly leaseMs: number;
 }
 
+const hostBytes = Math.min(totalmem(), process.constrainedMemory() || Infinity);
+
 export const DEFAULT_LIMITS: StoreLimits = {
-  flushBytes: 64 * 1024 * 1024,
+  // Larger layers make fewer sorted runs, so more WAL arrives before a compaction is due.
+  flushBytes: Math.min(Math.max(hostBytes / 64, 64 * 1024 * 1024), 192 * 1024 * 1024),
   flushWalBytes: 128 * 1024 * 1024,
   flushAgeMs: 5 * 60_000,
   memoryBytesMax: 384 * 1024 * 1024,
   frozenLayersMax: 1,
-  inheritedReplayMax: 100_000,
+  replayCountMin: 100_000,
   blockCacheBytes: 180 * 1024 * 1024,
   pageCacheBytes: 128 * 1024 * 1024,
   openFilesMax: 512,
@@ -232,8 +236,7 @@ export class Timelines {
         this.#remote?.of(timeline).changed(timeline);
       },
       onRemote: (timeline) => this.moved(timeline),
-      onOwnReplay: (timeline) => this.compaction.noteSlowReads(timeline),
-      onInheritedReplay: (timeline, lsn) => this.compaction.requestImages(timeline, lsn),
+      onReplay: (timeline, count, inheritedLsn) => this.compaction.noteReplay(timeline, count, inheritedLsn),
       onHorizon: (timeline) => this.#horizonMoved(timeline),
       ...(options.onStep === undefined ? {} : { onStep: options.onStep }),
     };

@@ -40,10 +40,11 @@ export interface History {
   /** The timeline's memory layers, newest first. */
   readonly memoryLayers: readonly MemoryLayer[];
   readonly layerMap: LayerMap;
-  /** Called when a descendant has replayed a long chain of `count` records to read a page of this history at `lsn`. */
-  noteInheritedReplay?(count: number, lsn: Lsn): void;
-  /** Called when a page of this history has needed a long chain of `count` of its own records. */
-  noteOwnReplay?(count: number): void;
+  /**
+   * Called when a page of this history has needed a long chain of `count` records. `inheritedLsn` is the LSN of the read
+   * if the reader is a descendant.
+   */
+  noteReplay?(count: number, inheritedLsn: Lsn | undefined): void;
 }
 
 /**
@@ -256,8 +257,7 @@ export class HistoryReader {
   /** Call after a search that collected `length` values. */
   #noteChain(lineage: Lineage, length: number): void {
     if (length <= LONG_CHAIN_RECORDS) return;
-    if (this.#owner === lineage[0]!.history) this.#owner.noteOwnReplay?.(length);
-    else this.#owner?.noteInheritedReplay?.(length, this.#ownerLsn);
+    this.#owner?.noteReplay?.(length, this.#owner === lineage[0]!.history ? undefined : this.#ownerLsn);
   }
 
   /** Searches as `readPages` does, but passes each page's values to `collector` instead of building the page. */

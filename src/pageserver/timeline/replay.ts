@@ -16,6 +16,13 @@ import { decodeValue, RECORD_HEADER_BYTES, VALUE_KIND } from '../value.ts';
  */
 let memory: Memory = makeMemory(new ArrayBuffer(0));
 
+/** Records up to this size are replayed from a copy. That is cheaper than creating the views that decoding needs. */
+const COPIED_BYTES_MAX = 2048;
+const copy = Buffer.alloc(RECORD_HEADER_BYTES + COPIED_BYTES_MAX);
+const copyView = new DataView(copy.buffer, copy.byteOffset + RECORD_HEADER_BYTES, COPIED_BYTES_MAX);
+/** The view of the copied record, for each length that has occurred. */
+const copyOfLength = Array.from<Buffer | undefined>({ length: COPIED_BYTES_MAX + 1 });
+
 interface Memory {
   readonly buffer: ArrayBufferLike;
   readonly bytes: Buffer;
@@ -26,12 +33,21 @@ interface Memory {
 export function replayValue(page: Buffer, value: Buffer, lsn: Lsn, pgVersion: PgVersion): void {
   const kind = value[0];
   if (kind === VALUE_KIND.record || kind === VALUE_KIND.initRecord) {
-    applyRecord(page, recordOf(value, lsn), value[1]!, pgVersion);
+    applyRecord(page, transientRecordOf(value, lsn), value[1]!, pgVersion);
     return;
   }
   const change = decodeValue(value);
   if (change.kind !== 'derived') throw new Error(`cannot replay a value of kind ${change.kind}`);
   applyDerived(page, change.subtype, change.payload);
+}
+
+/** Like `recordOf`, but the result is valid only until the next call. */
+function transientRecordOf(value: Buffer, lsn: Lsn): WalRecord {
+  const length = value.length - RECORD_HEADER_BYTES;
+  if (length < 0 || length > COPIED_BYTES_MAX) return recordOf(value, lsn);
+  copy.set(value);
+  const bytes = (copyOfLength[length] ??= copy.subarray(RECORD_HEADER_BYTES, value.length));
+  return decodeWalRecordAt(bytes, copyView, 0, length, copy.readUIntLE(2, 6), lsn);
 }
 
 /** Decodes a stored record without allocating views, because a page may have hundreds of records. */

@@ -36,7 +36,7 @@ import type { LayerCache } from '../layers/layer-file.ts';
 import { layerFileName, layerPath } from '../layers/layer-format.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
 import { LayerMap } from '../layers/layer-map.ts';
-import { type LayerEntries, MemoryLayer } from '../layers/memory-layer.ts';
+import { MemoryLayer } from '../layers/memory-layer.ts';
 import { makeLineage } from './lineage.ts';
 import { LsnWaiters } from './lsn-waiters.ts';
 import { candidateKeys } from './read.ts';
@@ -79,12 +79,10 @@ export interface TimelineOptions {
   /** Called when the timeline's garbage collection horizon has moved. */
   readonly onHorizon?: (timeline: Timeline) => void;
   /**
-   * Called each time that descendants have replayed `limits.inheritedReplayMax` more of the timeline's records. The
-   * call comes from within a read, which is at `lsn`.
+   * Called from within a read, each time that reads have replayed `count` more of the timeline's records in long chains.
+   * `inheritedLsn` is the LSN of that read if the reader is a descendant.
    */
-  readonly onInheritedReplay?: (timeline: Timeline, lsn: Lsn) => void;
-  /** Like `onInheritedReplay`, for reads of the timeline itself. */
-  readonly onOwnReplay?: (timeline: Timeline) => void;
+  readonly onReplay?: (timeline: Timeline, count: number, inheritedLsn: Lsn | undefined) => void;
   readonly onStep?: OnStep;
 }
 
@@ -98,8 +96,8 @@ export interface TimelineLimits {
   readonly flushWalBytes: number;
   /** The most full in-memory layers that may await their flush before ingest pauses. */
   readonly frozenLayersMax: number;
-  /** The timeline is compacted early once its descendants have replayed this many records in long chains. */
-  readonly inheritedReplayMax: number;
+  /** The fewest records that reads must replay in long chains before they can cause a compaction. */
+  readonly replayCountMin: number;
 }
 
 /** An LSN above all others. A read at this LSN includes the values that ingest has stored but not yet made visible. */
@@ -131,8 +129,7 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
   #bulkWriting: Promise<void> | undefined;
   #lineage: Lineage | undefined;
   #areAncestorsVisible = false;
-  #inheritedReplayCount = 0;
-  #ownReplayCount = 0;
+  #replayCount = 0;
   /** The requests that are waiting for ingest to reach an LSN. */
   readonly waiters: LsnWaiters;
   #indexWritten: Promise<void> = Promise.resolve();
@@ -381,11 +378,6 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.#options.memory.bytes += this.#open.putRecord(record, block, needsNoPrior);
   }
 
-  /** Stores the values of several WAL records, which become visible together with `advance`. */
-  putAll(entries: LayerEntries): void {
-    this.#options.memory.bytes += this.#open.putAll(entries);
-  }
-
   /**
    * Writes the pages of a WAL record that is too large for memory directly to layer files. The timeline's index file
    * lists these layers only once the record's remaining values have been flushed from memory. A crash before then
@@ -489,16 +481,11 @@ export class Timeline implements TimelineWriter, TimelineReader, History {
     this.#options.reader.readAhead(this.lineage, keys, lsn);
   }
 
-  noteInheritedReplay(count: number, lsn: Lsn): void {
-    if ((this.#inheritedReplayCount += count) < this.#options.limits.inheritedReplayMax) return;
-    this.#inheritedReplayCount = 0;
-    this.#options.onInheritedReplay?.(this, lsn);
-  }
-
-  noteOwnReplay(count: number): void {
-    if ((this.#ownReplayCount += count) < this.#options.limits.inheritedReplayMax) return;
-    this.#ownReplayCount = 0;
-    this.#options.onOwnReplay?.(this);
+  noteReplay(count: number, inheritedLsn: Lsn | undefined): void {
+    const total = (this.#replayCount += count);
+    if (total < this.#options.limits.replayCountMin) return;
+    this.#replayCount = 0;
+    this.#options.onReplay?.(this, total, inheritedLsn);
   }
 
   #readSlruPages({ db, rel }: RelationFork, first: number, count: number, lsn: Lsn, out: Buffer, offset: number): void {

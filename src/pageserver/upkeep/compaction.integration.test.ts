@@ -10,14 +10,16 @@ import { encodePoke, replayPoke } from '../../../test/pageserver/history-model.t
 import { createLog } from '../../base/log.ts';
 import {
   BUSY_RUN_BYTES,
+  bytesOf,
   deltaRuns,
+  MERGED_BYTES_PER_RECORD,
   planMerge,
   RUN_BYTES_MIN,
   runCountMax,
-  RUNS_TO_HELP_READS,
   RUNS_TO_HURRY,
   RUNS_TO_INSIST,
   RUNS_TO_MERGE,
+  UNMERGED_WAL_BYTES_MAX,
 } from './compaction-plan.ts';
 import type { LayerRun } from './compaction-plan.ts';
 import { inlineCompactor, ThreadCompactor } from './compactor.ts';
@@ -138,7 +140,7 @@ describe('compaction bounds the cost of reads and does not change their results'
     },
   );
 
-  test('heavy ingest defers compaction until ingest pauses or many layers pile up', async () => {
+  test('heavy ingest defers compaction until ingest pauses, reads pay for it, or many layers pile up', async () => {
     const runCount = (): number => deltaRuns(timelines.get(ID).index.layers).length;
     const writeRuns = async (count: number): Promise<void> => {
       const root = timelines.get(ID);
@@ -156,17 +158,53 @@ describe('compaction bounds the cost of reads and does not change their results'
     await writeRuns(1);
     await timelines.compaction.exclusively(async () => assert.equal(runCount(), 1));
 
-    await writeRuns(RUNS_TO_HELP_READS - 2);
-    timelines.compaction.noteSlowReads(timelines.get(ID));
-    await timelines.compaction.exclusively(async () => assert.equal(runCount(), RUNS_TO_HELP_READS - 1));
-    await writeRuns(1);
-    timelines.compaction.noteSlowReads(timelines.get(ID));
+    await writeRuns(RUNS_TO_MERGE);
+    const { pendingBytes } = timelines.compaction;
+    assert.equal(pendingBytes, bytesOf(deltaRuns(timelines.get(ID).index.layers)));
+    timelines.compaction.noteReplay(timelines.get(ID), Math.ceil(pendingBytes / MERGED_BYTES_PER_RECORD) - 1);
+    await timelines.compaction.exclusively(async () => assert.equal(runCount(), RUNS_TO_MERGE + 1));
+    timelines.compaction.noteReplay(timelines.get(ID), 1);
     await timelines.compaction.exclusively(async () => assert.equal(runCount(), 1));
+    assert.equal(timelines.compaction.pendingBytes, 0);
     await timelines.close();
 
     await open(undefined, { mergePauseMs: 20 });
     await writeRuns(RUNS_TO_MERGE - 1);
     while (runCount() > 1) await sleep(5);
+  });
+
+  test('a pause adds page images to a few large runs, and to the changes in memory', async () => {
+    await open(undefined, { mergePauseMs: 20 });
+    const root = await importRoot();
+    const key = relationBlockKey(1663, 5, 100, 0, 0);
+    const write = (walBytes: number): void => {
+      const lsn = root.lastRecordLsn + walBytes;
+      root.put(key, lsn, encodePoke('record', 1, 1));
+      root.advance(lsn, lsn - 8);
+    };
+    write(UNMERGED_WAL_BYTES_MAX);
+    root.freeze();
+    for (let i = 0; i < TAIL_RECORDS_MAX; i++) write(8);
+    while (deltaRuns(root.index.layers)[0]?.layers[0]!.revision === undefined) await sleep(5);
+    await timelines.compaction.settled();
+    replayCount = 0;
+    root.getImage(key, root.lastRecordLsn);
+    assert.equal(replayCount, 0);
+  });
+
+  test("a few slow reads of a branch do not compact its parent's large runs", async () => {
+    await open();
+    const root = await importRoot();
+    root.put(databaseKey(1663, 5), LSN + 8, encodeImage(randomBytes(100 * MERGED_BYTES_PER_RECORD)));
+    root.advance(LSN + 8, LSN);
+    await root.flush();
+    const revisionAfter = async (recordCount: number): Promise<number | undefined> => {
+      timelines.compaction.noteReplay(root, recordCount, root.lastRecordLsn);
+      await timelines.compaction.settled();
+      return deltaRuns(root.index.layers)[0]!.layers[0]!.revision;
+    };
+    assert.equal(await revisionAfter(90), undefined);
+    assert.equal(await revisionAfter(20), 1);
   });
 
   test('a compaction is urgent while layers pile up, reads are slow, or a task waits for it', async () => {
@@ -176,7 +214,7 @@ describe('compaction bounds the cost of reads and does not change their results'
       await new Promise<void>((finish) => begun.resolve({ urgency: job.urgency, finish }));
       return inline.merge(job);
     };
-    await open({ merge, close: () => inline.close() }, { inheritedReplayMax: 1, mergePauseMs: 20 });
+    await open({ merge, close: () => inline.close() }, { replayCountMin: 1, mergePauseMs: 20 });
     const root = await importRoot();
     root.put(relationSizeKey(1663, 5, 100, 0), LSN + 8, encodeCountImage(1));
     const writeRuns = async (count: number): Promise<void> => {
@@ -196,6 +234,7 @@ describe('compaction bounds the cost of reads and does not change their results'
     first.finish();
 
     const second = await begun.promise;
+    timelines.compaction.noteReplay(root, timelines.compaction.pendingBytes / MERGED_BYTES_PER_RECORD - 1);
     assert.equal(second.urgency[0], 0);
     root.getPages({ spc: 1663, db: 5, rel: 100, fork: 0 }, 0, 1, root.lastRecordLsn);
     assert.notEqual(second.urgency[0], 0);
@@ -216,10 +255,10 @@ describe('compaction bounds the cost of reads and does not change their results'
 
     begun = Promise.withResolvers();
     await writeRuns(1);
-    timelines.compaction.requestImages(root, root.lastRecordLsn);
+    timelines.compaction.noteReplay(root, 1_000, root.lastRecordLsn);
     const forBranch = await begun.promise;
     while (forBranch.urgency[0] !== 0) await sleep(5);
-    timelines.compaction.requestImages(root, root.lastRecordLsn);
+    timelines.compaction.noteReplay(root, 1_000, root.lastRecordLsn);
     assert.notEqual(forBranch.urgency[0], 0);
     forBranch.finish();
     await timelines.compaction.settled();
@@ -335,7 +374,7 @@ describe('compaction bounds the cost of reads and does not change their results'
   });
 
   test('a parent is compacted once when its branch reads pages with long chains of records', async () => {
-    await open(undefined, { inheritedReplayMax: 500 });
+    await open(undefined, { replayCountMin: 500 });
     const root = await importRoot();
     const fork = { spc: 1663, db: 5, rel: 100, fork: 0 };
     root.put(relationSizeKey(1663, 5, 100, 0), LSN + 8, encodeCountImage(20));

@@ -1,8 +1,8 @@
 /**
  * Schedules and runs the compaction of all timelines of a pageserver, and switches them to the merged layers.
  *
- * A timeline is checked after each flush or, under heavy ingest, at its next pause. Merges run one at a time, in turn.
- * The exception is a large merge, which takes minutes: small merges of unrelated timelines run alongside it. A failed
+ * A timeline is checked after each flush and slow read (compaction-plan.ts). Merges run one at a time, in turn. The
+ * exception is a large merge, which takes minutes: small merges of unrelated timelines run alongside it. A failed
  * merge is retried after the timeline's next flush. It does no harm, because its layers take effect only once the index
  * lists them.
  *
@@ -22,7 +22,16 @@
 import type { Logger } from '../../base/log.ts';
 import { SingleRun } from '../../base/concurrency/single-run.ts';
 import { formatLsn, type Lsn } from '../../postgres/lsn.ts';
-import { deltaRuns, mayWait, planImages, planMerge, RUNS_TO_HELP_READS, RUNS_TO_INSIST } from './compaction-plan.ts';
+import {
+  deltaRuns,
+  bytesOf,
+  isPaidByReads,
+  mayWait,
+  mergeMsOf,
+  planImages,
+  planUpkeep,
+  RUNS_TO_INSIST,
+} from './compaction-plan.ts';
 import type { LayerRun } from './compaction-plan.ts';
 import type { Compactor } from './compactor.ts';
 import { compareKeys } from '../key.ts';
@@ -51,7 +60,7 @@ export interface CompactionOptions {
   readonly largeBytes: number;
   /**
    * Compaction is deferred while a timeline receives much WAL. It starts once the timeline has received little WAL for
-   * this long. Slow reads make compaction urgent for the same time.
+   * at least this long. Slow reads make compaction urgent for the same time.
    */
   readonly pauseMs: number;
 }
@@ -70,7 +79,9 @@ export class Compaction {
   readonly #merging = new Set<Timeline>();
   /** The timelines whose compaction is deferred until their ingest next pauses. */
   readonly #putOff = new Map<Timeline, NodeJS.Timeout>();
-  /** The unfinished work of `requestImages`, by timeline. */
+  /** The records that reads have replayed in long chains since each timeline's last merge. */
+  readonly #replayCounts = new WeakMap<Timeline, number>();
+  /** The unfinished work of `#requestImages`, by timeline. */
   readonly #imaging = new Map<Timeline, Promise<void>>();
   readonly #runs = new SingleRun(
     () => this.#run(),
@@ -104,7 +115,7 @@ export class Compaction {
    * receiving much WAL, when that WAL slows down.
    */
   request(timeline: Timeline): void {
-    const runs = this.#isClosed ? undefined : planMerge(deltaRuns(timeline.index.layers));
+    const runs = this.#isClosed ? undefined : plannedFor(timeline);
     if (runs === undefined) return;
     if (runs.length >= RUNS_TO_INSIST) this.#setUrgent(timeline, true);
     // `runs` includes those that are being merged. The end of that merge checks the timeline again.
@@ -113,10 +124,26 @@ export class Compaction {
     else if (!this.#putOff.has(timeline)) this.#awaitPause(timeline);
   }
 
-  /** Speeds up the timeline's pending compaction, if it has one. It is safe to call during a read. */
-  noteSlowReads(timeline: Timeline): void {
-    const deferred = this.#putOff.has(timeline) ? planMerge(deltaRuns(timeline.index.layers)) : undefined;
-    if (deferred !== undefined && deferred.length >= RUNS_TO_HELP_READS) this.#hurry(timeline);
+  /** The size of the layers whose merge is running, queued or deferred. */
+  get pendingBytes(): number {
+    const timelines = new Set([...this.#putOff.keys(), ...this.#waiting, ...this.#merging]);
+    return bytesOf([...timelines].flatMap((timeline) => plannedFor(timeline) ?? []));
+  }
+
+  /**
+   * Counts the records that reads have replayed in long chains, and speeds up the merge that they justify.
+   * `inheritedLsn` is the LSN at which a descendant reads. It is safe to call during a read.
+   */
+  noteReplay(timeline: Timeline, count: number, inheritedLsn?: Lsn): void {
+    const total = (this.#replayCounts.get(timeline) ?? 0) + count;
+    this.#replayCounts.set(timeline, total);
+    const runs = deltaRuns(timeline.index.layers);
+    if (inheritedLsn !== undefined) {
+      if (isPaidByReads(planImages(runs, inheritedLsn) ?? [], total)) this.#requestImages(timeline, inheritedLsn);
+      return;
+    }
+    if (!isPaidByReads(planUpkeep(runs) ?? [], total)) return;
+    if (this.#putOff.has(timeline)) this.#hurry(timeline);
     if (this.#waiting.has(timeline) || this.#merging.has(timeline)) this.#urgeBriefly();
   }
 
@@ -126,11 +153,8 @@ export class Compaction {
     this.#slowReadsTimer = setTimeout(() => this.#setUrgent('slow reads', false), this.#options.pauseMs).unref();
   }
 
-  /**
-   * Flushes and compacts the timeline's history up to `lsn`, unless that was done before. Call it when branches replay
-   * long chains of records there. It is safe to call during a read, because the work starts afterwards.
-   */
-  requestImages(timeline: Timeline, lsn: Lsn): void {
+  /** Flushes and compacts the timeline's history up to `lsn`, unless that was done before. The work starts later. */
+  #requestImages(timeline: Timeline, lsn: Lsn): void {
     if (this.#imaging.has(timeline)) return this.#urgeBriefly();
     const work = async (): Promise<void> => {
       if (timeline.isStopped || this.#isClosed) return;
@@ -146,13 +170,23 @@ export class Compaction {
     this.#imaging.set(timeline, done);
   }
 
-  #awaitPause(timeline: Timeline): void {
+  /** `quietMs` is how long the timeline's ingest has paused so far. */
+  #awaitPause(timeline: Timeline, quietMs = 0): void {
     const { lastRecordLsn } = timeline;
     const look = (): void => {
-      if (timeline.lastRecordLsn - lastRecordLsn < PAUSE_WAL_BYTES) this.#hurry(timeline);
-      else this.#awaitPause(timeline);
+      const pausedMs = quietMs + this.#options.pauseMs;
+      if (timeline.lastRecordLsn - lastRecordLsn >= PAUSE_WAL_BYTES) this.#awaitPause(timeline);
+      else if (pausedMs < mergeMsOf(plannedFor(timeline) ?? [])) this.#awaitPause(timeline, pausedMs);
+      else void this.#flushAndHurry(timeline);
     };
     this.#putOff.set(timeline, setTimeout(look, this.#options.pauseMs).unref());
+  }
+
+  /** Flushes first, so that the merge also covers the last changes before the pause. */
+  async #flushAndHurry(timeline: Timeline): Promise<void> {
+    // A failed flush is logged and retried elsewhere.
+    if (!timeline.isStopped) await timeline.flush().catch(() => {});
+    if (this.#putOff.has(timeline)) this.#hurry(timeline);
   }
 
   #hurry(timeline: Timeline): void {
@@ -242,7 +276,7 @@ export class Compaction {
     for (const timeline of this.#waiting) {
       // The timeline stays in `#waiting` until its turn, so that it can be compacted alongside a large merge.
       // After a compaction, check whether the timeline needs another one. If so, it goes to the back of the queue.
-      await this.#queue(() => this.#takeTurn(timeline, () => this.#mergeChosen(timeline, planMerge)))
+      await this.#queue(() => this.#takeTurn(timeline, () => this.#mergeChosen(timeline, planUpkeep)))
         .then((isMerged) => isMerged && this.request(timeline))
         .catch((error: unknown) => this.#failed(timeline, error));
     }
@@ -284,7 +318,7 @@ export class Compaction {
     const above = new Set(large.ancestors());
     for (const timeline of this.#waiting) {
       if (timeline === large || timeline.isStopped || above.has(timeline)) continue;
-      const runs = planMerge(deltaRuns(timeline.index.layers));
+      const runs = plannedFor(timeline);
       if (runs === undefined || bytesOf(runs) > this.#largeBytes || timeline.ancestors().includes(large)) continue;
       return { timeline, runs };
     }
@@ -346,6 +380,7 @@ export class Compaction {
     onStep?.('compacted layers written');
     const old = runs.flatMap((run) => run.layers);
     await timeline.replaceLayers(old, merged);
+    this.#replayCounts.delete(timeline);
     const bytes = (layers: readonly { sizeBytes: number }[]): number => layers.reduce((sum, l) => sum + l.sizeBytes, 0);
     log.debug(
       {
@@ -396,8 +431,8 @@ export class Compaction {
   }
 }
 
-function bytesOf(runs: readonly LayerRun[]): number {
-  return runs.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
+function plannedFor(timeline: Timeline): readonly LayerRun[] | undefined {
+  return planUpkeep(deltaRuns(timeline.index.layers));
 }
 
 function byKey(a: LayerRun['layers'][number], b: LayerRun['layers'][number]): number {

@@ -1,17 +1,11 @@
 /** A worker thread of `ThreadFlusher` (flusher.ts). It writes copies of in-memory layers to layer files. */
 
-import { freeArenas } from '../layers/arena.ts';
 import { MemoryLayer } from '../layers/memory-layer.ts';
 import { serveJobs } from '../thread-pool.ts';
 import { flushMemoryLayer } from '../timeline/flush.ts';
-import type { FlushJob } from './flusher.ts';
+import type { FlushJob, FlushResult } from './flusher.ts';
 
-serveJobs(async ({ layer: copy, options }: FlushJob) => {
-  const layer = MemoryLayer.from(copy);
-  try {
-    return { result: await flushMemoryLayer(layer, options) };
-  } finally {
-    layer.release();
-    freeArenas();
-  }
+serveJobs<FlushJob, FlushResult>(async ({ layer, options }) => {
+  const layers = await flushMemoryLayer(MemoryLayer.from(layer), options);
+  return { result: { layers, arenas: layer.arenas }, transfer: [...layer.arenas] };
 });

@@ -10,6 +10,7 @@
 
 import pLimit, { type LimitFunction } from 'p-limit';
 import type { Logger } from '../../base/log.ts';
+import { arenaOf, releaseArena } from '../layers/arena.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
 import type { MemoryLayer, MemoryLayerCopy } from '../layers/memory-layer.ts';
 import { ThreadPool } from '../thread-pool.ts';
@@ -20,13 +21,19 @@ export interface FlushJob {
   readonly options: FlushOptions;
 }
 
+export interface FlushResult {
+  readonly layers: LayerDescription[];
+  /** The memory of the copy, which returns to the pool. */
+  readonly arenas: readonly ArrayBuffer[];
+}
+
 /** Smaller layers are flushed on the main thread, because starting a thread would cost about as much. */
 const THREAD_FROM_BYTES = 8 * 1024 * 1024;
 
 export class ThreadFlusher {
   readonly #log: Logger;
   readonly #fromBytes: number;
-  readonly #pool: ThreadPool<FlushJob, LayerDescription[]>;
+  readonly #pool: ThreadPool<FlushJob, FlushResult>;
   /** Allows one flush per thread, which bounds the memory of the copies. */
   readonly #limit: LimitFunction;
 
@@ -40,11 +47,13 @@ export class ThreadFlusher {
   /** Has the same result as `flushMemoryLayer`. */
   async flush(layer: MemoryLayer, options: FlushOptions): Promise<LayerDescription[]> {
     if (layer.sizeBytes < this.#fromBytes) return flushMemoryLayer(layer, options);
-    const layers = await this.#limit(async () => this.#send(await layer.copy(), options)).catch((error: unknown) => {
+    const result = await this.#limit(async () => this.#send(await layer.copy(), options)).catch((error: unknown) => {
       this.#log.warn({ err: error }, 'could not pass a flush to a worker thread');
       return undefined;
     });
-    return layers ?? flushMemoryLayer(layer, options);
+    if (result === undefined) return flushMemoryLayer(layer, options);
+    for (const memory of result.arenas) releaseArena(arenaOf(memory));
+    return result.layers;
   }
 
   /** Ends the threads that are not flushing. They start again when needed. */
@@ -52,7 +61,7 @@ export class ThreadFlusher {
     return this.#pool.rest();
   }
 
-  #send(layer: MemoryLayerCopy, options: FlushOptions): Promise<LayerDescription[] | undefined> | undefined {
+  #send(layer: MemoryLayerCopy, options: FlushOptions): Promise<FlushResult | undefined> | undefined {
     const memory = [...layer.arenas, layer.keys.rows.buffer, layer.keys.table.buffer];
     return this.#pool.any()?.run({ layer, options }, memory);
   }

@@ -115,6 +115,7 @@ class Merge {
    * than building the image.
    */
   readonly image = newImage();
+  readonly page = this.image.subarray(IMAGE_HEADER_BYTES);
   /**
    * Identifies the relation fork that `#sizes` describes. `#sizes` caches the size of that fork at each branch point or
    * leased LSN, and at the garbage collection horizon.
@@ -202,7 +203,7 @@ class Merge {
       const isNewest = chain !== undefined && nextLsn === undefined;
       if (isNewest && value[0] === VALUE_KIND.image) writer.addNewest(key, lsn, value);
       else writer.add(key, lsn, value);
-      const image = chain?.add(value, lsn, nextLsn);
+      const image = chain?.add(entries[i]!, nextLsn);
       if (image !== undefined && isNewest) writer.addNewest(key, lsn, image);
       else if (image !== undefined) writer.add(key, lsn, image);
       if (writer.isBusy) await writer.drain();
@@ -352,7 +353,7 @@ class ImageChain {
    */
   #page: Buffer | undefined;
   #isBaseKnown = false;
-  #values: { value: Buffer; lsn: Lsn }[] = [];
+  #values: LayerEntry[] = [];
   #bytes = 0;
   #isBroken = false;
 
@@ -366,16 +367,17 @@ class ImageChain {
    * image for compaction to store after this value. The caller must copy that image immediately. `nextLsn` is the LSN
    * of the following value, if any.
    */
-  add(value: Buffer, lsn: Lsn, nextLsn: Lsn | undefined): Buffer | undefined {
+  add(entry: LayerEntry, nextLsn: Lsn | undefined): Buffer | undefined {
+    const { value, lsn } = entry;
     const kind = value[0]!;
     if (needsNoPrior(kind)) {
       this.#page = kind === VALUE_KIND.image ? value.subarray(IMAGE_HEADER_BYTES) : undefined;
       this.#isBaseKnown = true;
-      this.#values = kind === VALUE_KIND.initRecord ? [{ value, lsn }] : [];
+      this.#values = kind === VALUE_KIND.initRecord ? [entry] : [];
       this.#bytes = 0;
       return undefined;
     }
-    this.#values.push({ value, lsn });
+    this.#values.push(entry);
     this.#bytes += value.length;
     if (this.#isBroken || lsn === nextLsn) return undefined;
     const isLong = this.#values.length >= CHAIN_RECORDS_MAX || this.#bytes >= CHAIN_BYTES_MAX;
@@ -392,12 +394,11 @@ class ImageChain {
   }
 
   #image(): Buffer {
-    const image = this.#merge.image;
-    const page = image.subarray(IMAGE_HEADER_BYTES);
+    const { image, page } = this.#merge;
     const base = this.#isBaseKnown ? this.#page : this.#merge.read(this.#key, this.#merge.lsnStart - 1);
     assert(base === undefined || base.length === BLOCK_SIZE, 'what is replayed on is a page');
     if (base === undefined) page.fill(0);
-    else if (base.buffer !== page.buffer) base.copy(page);
+    else if (base !== page) base.copy(page);
     for (const { value, lsn } of this.#values) this.#merge.apply(page, value, lsn);
     this.#page = page;
     this.#isBaseKnown = true;

@@ -253,7 +253,7 @@ class DecodedRecord implements WalRecord {
     this.source = source;
     this.sourceView = sourceView;
     this.sourceOffset = base;
-    this.#bytes = undefined;
+    this.#bytes = source.length === totalLength ? source : undefined;
     this.totalLength = totalLength;
     this.startLsn = startLsn;
     this.endLsn = endLsn;

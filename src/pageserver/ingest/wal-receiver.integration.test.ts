@@ -1,6 +1,6 @@
 /**
- * Compares ingest in worker threads with ingest on the main thread, on the WAL of a real Postgres.
- * workload.integration.test.ts checks that the main thread's result matches Postgres' own files.
+ * Streams the WAL of a real Postgres in random chunks, and compares the result with plain ingest.
+ * workload.integration.test.ts checks that plain ingest matches Postgres' own files.
  */
 
 import assert from 'node:assert/strict';
@@ -9,28 +9,22 @@ import { cpSync, mkdtempSync, readFileSync, rmSync } from 'node:fs';
 import { type AddressInfo, createServer, type Socket } from 'node:net';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { after, before, mock, test, type TestContext } from 'node:test';
+import { after, before, test, type TestContext } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
-import type { Worker } from 'node:worker_threads';
 import { slow } from '../../../test/extent.ts';
-import { waitUntil } from '../../../test/harness/platform.ts';
 import { Cluster } from '../../../test/ingest/cluster.ts';
 import { runSecondWorkload, runWorkload } from '../../../test/ingest/workload.ts';
 import { silent } from '../../../test/pageserver/node.ts';
 import { Random } from '../../../test/simulation/random.ts';
 import { decodeJson, encodeHelloReply, encodeProgress, encodeWalHead, FRAME } from '../../api/safekeeper-protocol.ts';
-import type { ReadRequest, WalChunk } from '../../api/safekeeper-protocol.ts';
+import type { ReadRequest } from '../../api/safekeeper-protocol.ts';
 import { FrameReader } from '../../base/net/frames.ts';
 import { listen } from '../../base/net/rpc.ts';
 import { formatLsn, type Lsn, segmentOffset, segmentStart, WAL_SEGMENT_SIZE, walFileName } from '../../postgres/lsn.ts';
-import { WalReader } from '../../postgres/wal/reader.ts';
 import { UncachedError } from '../disk/kernel-cache.ts';
 import { inspectDataDirectory } from '../import/import-check.ts';
 import { importDataDirectory } from '../import/import.ts';
 import { ALL_KEYS, CHECKPOINT_STATE_KEY, compareKeys, formatKey, KEY_KIND } from '../key.ts';
-import { Chain } from '../layers/chain.ts';
-import { layerPath } from '../layers/layer-format.ts';
-import { HOT_CHANGES_MAX } from '../layers/memory-layer.ts';
 import { type StoreLimits, Timelines } from '../store/timelines.ts';
 import { threadCount } from '../thread-pool.ts';
 import { Indexed } from '../timeline/indexed-timeline.ts';
@@ -38,27 +32,22 @@ import { replayValue } from '../timeline/replay.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import { resolveLsn, timestampOfLsn } from '../timeline/wal-search.ts';
 import { decodeCheckpointState, withoutUnseenXid } from './checkpoint-state.ts';
-import { isFileCopy } from './database.ts';
 import { Ingest } from './ingest.ts';
-import { type IngestThreadLimits, IngestThreads } from './threaded-ingest.ts';
 import { WalReceiver } from './wal-receiver.ts';
 
 const ROOT = 'a'.repeat(32);
-const CHUNK_BYTES = 200_001;
 const TIMEOUT_MS = 120_000;
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? 1);
 
-const directory = mkdtempSync(join(tmpdir(), 'strata-threaded-ingest-'));
+const directory = mkdtempSync(join(tmpdir(), 'strata-wal-receiver-'));
 const cluster = new Cluster();
 let storeCount = 0;
 let startLsn: Lsn;
 /** The WAL from `startLsn` on. */
 let wal: Buffer;
 const recordEnds: Lsn[] = [];
-/** The start of the first record that copies a database at the file level, which no worker thread ingests. */
-let copyLsn: Lsn;
 let referenceStore: Timelines;
-/** A timeline into which the main thread has ingested all WAL. */
+/** A timeline with all WAL. */
 let reference: Timeline;
 
 before(async () => {
@@ -84,7 +73,6 @@ before(async () => {
   reference = referenceStore.get(ROOT);
   const ingest = new Ingest(reference);
   for (const record of cluster.records(startLsn)) {
-    if (isFileCopy(record)) copyLsn ??= record.startLsn;
     await ingest.prepare(record);
     ingest.ingest(record);
     recordEnds.push(record.endLsn);
@@ -110,49 +98,6 @@ function openStore(limits: Partial<StoreLimits> = {}): Promise<Timelines> {
   return Timelines.open(dataDir, { replay: replayValue, log: silent, limits });
 }
 
-async function startThreads(
-  context: TestContext,
-  count: number,
-  limits: Partial<IngestThreadLimits> = {},
-): Promise<IngestThreads> {
-  const threads = new IngestThreads(silent, count, { backlogBytes: 1, ...limits });
-  context.after(() => threads.stop());
-  await waitUntil(() => threads.isAvailable(1), 'a thread has started', TIMEOUT_MS);
-  return threads;
-}
-
-function* chunksOf(fromLsn: Lsn, toLsn: Lsn, bytesMax = CHUNK_BYTES): Generator<WalChunk> {
-  for (let lsn = fromLsn; lsn < toLsn; lsn += bytesMax) {
-    yield { lsn, commitLsn: toLsn, bytes: wal.subarray(lsn - startLsn, Math.min(lsn + bytesMax, toLsn) - startLsn) };
-  }
-}
-
-/** Ingests the WAL up to `toLsn` on the main thread, and stores the WAL index after each chunk, as a thread does. */
-function ingestHere(timeline: Timeline, ingest: Ingest, toLsn: Lsn): Ingest {
-  const reader = new WalReader(timeline.lastRecordLsn, timeline.pgVersion);
-  for (const { lsn, bytes } of chunksOf(timeline.lastRecordLsn, toLsn)) {
-    reader.push(lsn, bytes);
-    for (let record = reader.next(); record !== undefined; record = reader.next()) ingest.ingest(record);
-    timeline.beforeFlush?.();
-  }
-  return ingest;
-}
-
-async function ingestInThread(threads: IngestThreads, timeline: Timeline, ingest: Ingest, toLsn: Lsn): Promise<Ingest> {
-  let { handover } = ingest;
-  let isFailed = false;
-  await waitUntil(() => threads.isAvailable(1), 'a thread is free', TIMEOUT_MS);
-  const threaded = threads.takeOver(ingest, {
-    timeline,
-    onProgress: (_, latest) => (handover = latest),
-    onFailure: () => (isFailed = true),
-  });
-  for (const chunk of chunksOf(timeline.lastRecordLsn, toLsn)) await threaded.push(chunk);
-  await threaded.finish();
-  assert.equal(isFailed, false);
-  return new Ingest(timeline, handover);
-}
-
 /** Asserts that every key has the reference's value at each of the LSNs, and that both find the same records there. */
 function assertSameHistory(timeline: Timeline, lsns: readonly Lsn[]): void {
   for (const lsn of lsns) {
@@ -162,7 +107,7 @@ function assertSameHistory(timeline: Timeline, lsns: readonly Lsn[]): void {
       [timeline, reference].flatMap((each) => each.keys(ALL_KEYS, lsn)).map((k) => [formatKey(k), k]),
     );
     for (const [name, key] of keys) {
-      // How much of the WAL index is stored at an LSN depends on where flushes and batches ended.
+      // How much of the WAL index is stored at an LSN depends on where flushes ended.
       if (key.kind === KEY_KIND.walIndex && lsn < reference.lastRecordLsn) continue;
       const isState = compareKeys(key, CHECKPOINT_STATE_KEY) === 0;
       const [ours, expected] = [timeline, reference].map((each) => {
@@ -178,7 +123,7 @@ function assertSameHistory(timeline: Timeline, lsns: readonly Lsn[]): void {
  * Runs a WAL receiver against a mock safekeeper that sends `bytes` as the WAL of every timeline, in chunks of random
  * sizes. Pauses and lost connections are random too.
  */
-async function receive(context: TestContext, timelines: Timelines, threads: IngestThreads, bytes = wal): Promise<void> {
+async function receive(context: TestContext, timelines: Timelines, bytes = wal): Promise<void> {
   const random = new Random(SEED);
   const commitLsn = startLsn + bytes.length;
   const send = async (socket: Socket, { fromLsn }: ReadRequest): Promise<void> => {
@@ -207,7 +152,7 @@ async function receive(context: TestContext, timelines: Timelines, threads: Inge
   });
   await listen(server, '127.0.0.1', 0);
   const safekeepers = [{ host: '127.0.0.1', port: (server.address() as AddressInfo).port }];
-  const receiver = new WalReceiver({ safekeepers, token: '', timelines, threads, log: silent });
+  const receiver = new WalReceiver({ safekeepers, token: '', timelines, log: silent });
   receiver.start();
   context.after(async () => {
     await receiver.stop();
@@ -227,117 +172,34 @@ function branch(timelines: Timelines, timelineId: string): Promise<Timeline> {
   });
 }
 
-test('a worker thread and the main thread ingest the same WAL into identical layer files', async (context) => {
-  const threads = await startThreads(context, 1, { layerBytes: Infinity });
-  const files: Buffer[][] = [];
-  for (const isThreaded of [false, true]) {
-    const timelines = await openStore({ flushBytes: Infinity });
-    const timeline = timelines.get(ROOT);
-    const first = ingestHere(timeline, new Ingest(timeline), recordEnds[10]!);
-    await timeline.flush();
-    if (isThreaded) await ingestInThread(threads, timeline, first, copyLsn);
-    else ingestHere(timeline, new Ingest(timeline, first.handover), copyLsn);
-    await timeline.flush();
-    files.push(timeline.index.layers.map((layer) => readFileSync(layerPath(timeline.directory, layer))));
-    await timelines.close();
-  }
-  assert(copyLsn - startLsn > 10_000_000);
-  assert(Buffer.concat(files[0]!).equals(Buffer.concat(files[1]!)));
-});
-
-test('frequent moves between threads keep record chains short and the bound on used xids exact', async (context) => {
-  const threads = await startThreads(context, 1);
-  const timelines = await openStore();
-  context.after(() => timelines.close());
-  const timeline = timelines.get(ROOT);
-  let ingest = ingestHere(timeline, new Ingest(timeline), recordEnds[10]!);
-  // Each thread sees too few changes of the frequently updated page to store an image of it.
-  for (let record = 500; record < 15_000; record += 500) {
-    ingest = await ingestInThread(threads, timeline, ingest, recordEnds[record]!);
-  }
-  const [layer] = timeline.memoryLayers;
-  const lengths: number[] = [];
-  layer!.forEachKey(ALL_KEYS, (key) => {
-    const chain = new Chain();
-    layer!.collect(key, timeline.lastRecordLsn, -1, chain);
-    lengths.push(chain.length);
-  });
-  assert(Math.max(...lengths) <= HOT_CHANGES_MAX);
-  const { lastRecordLsn } = timeline;
-  let lastXid = 0;
-  for (const { xid, endLsn } of cluster.records(startLsn)) {
-    if (endLsn > lastRecordLsn) break;
-    lastXid = Math.max(lastXid, xid);
-  }
-  assert.equal(ingest.handover.unseenFullXid, lastXid + 1);
-  assert(decodeCheckpointState(timeline.getImage(CHECKPOINT_STATE_KEY, lastRecordLsn)!).unseenXid <= lastXid + 1);
-  assertSameHistory(timeline, [lastRecordLsn]);
-});
-
-test('random flushes and killed ingest threads do not change the history of timelines', slow(), async (context) => {
+test('random flushes and lost streams do not change the history of timelines', slow(), async (context) => {
   const random = new Random(SEED);
-  const threads = await startThreads(context, 2, { layerBytes: 1_500_000, afterFailureBytes: 0 });
   const timelines = await openStore({ flushBytes: 12_000_000 });
-  const all = [timelines.get(ROOT), await branch(timelines, 'b'.repeat(32)), await branch(timelines, 'c'.repeat(32))];
-  const deleted = all.pop()!;
-  let batchCount = 0;
-  let killCount = 0;
-  for (const timeline of [...all, deleted]) {
-    const putAll = timeline.putAll.bind(timeline);
-    timeline.putAll = (entries) => {
-      putAll(entries);
-      if (timeline === deleted)
-        return void setImmediate(() => void timelines.delete(deleted.timelineId).catch(() => {}));
-      if (++batchCount % 70 === 20 && killCount++ < 3) setTimeout(() => void threads.stop(), random.between(0, 10));
-      if (random.chance(0.025)) setImmediate(() => timeline.freeze());
-      if (batchCount === 10) throw new Error('a batch could not be appended');
-    };
-  }
-  await receive(context, timelines, threads);
-  for (const timeline of all) await timeline.waitLsn(reference.lastRecordLsn, TIMEOUT_MS);
-  context.diagnostic(`${batchCount} batches from ${wal.length} bytes of WAL per timeline`);
-  assert(killCount > 0, 'threads have ingested, and were killed');
+  const all = [timelines.get(ROOT), await branch(timelines, 'b'.repeat(32))];
+  const deleted = await branch(timelines, 'c'.repeat(32));
+  await receive(context, timelines);
+  await deleted.waitLsn(random.pick(recordEnds), TIMEOUT_MS);
+  await timelines.delete(deleted.timelineId);
   for (const timeline of all) {
+    await timeline.waitLsn(random.pick(recordEnds), TIMEOUT_MS);
+    timeline.freeze();
+  }
+  for (const timeline of all) {
+    await timeline.waitLsn(reference.lastRecordLsn, TIMEOUT_MS);
     await timeline.flush();
-
     assertSameHistory(timeline, [random.pick(recordEnds), reference.lastRecordLsn]);
   }
 });
 
-test('ingest stops at the last valid record if a worker thread finds corrupt WAL', async (context) => {
-  const threads = await startThreads(context, 1);
+test('ingest stops at the last valid record before corrupt WAL', async (context) => {
   const timelines = await openStore();
   const timeline = timelines.get(ROOT);
-  const putAll = mock.method(timeline, 'putAll');
   const lastLsn = recordEnds.find((lsn) => lsn > startLsn + 4_000_000 && lsn % 8192 > 100 && lsn % 8192 < 8000)!;
   const corrupt = Buffer.from(wal.subarray(0, 8_000_000));
   corrupt[lastLsn - startLsn + 20]! ^= 1;
-  await receive(context, timelines, threads, corrupt);
+  await receive(context, timelines, corrupt);
   await assert.rejects(timeline.waitLsn(lastLsn + 1, TIMEOUT_MS), /cannot be ingested.*CRC/);
-  assert(putAll.mock.callCount() > 0);
   assert.equal(timeline.lastRecordLsn, lastLsn);
-  assertSameHistory(timeline, [lastLsn]);
-});
-
-test('the main thread continues if a worker thread dies while it waits for a read of the timeline', async (context) => {
-  const started = once(process, 'worker') as Promise<[Worker]>;
-  const threads = await startThreads(context, 1);
-  const [worker] = await started;
-  const timelines = await openStore();
-  const timeline = timelines.get(ROOT);
-  const getImage = mock.method(timeline, 'getImage');
-  // The read waits for the disk until the thread has died.
-  getImage.mock.mockImplementationOnce(() => {
-    throw new UncachedError(
-      'layer',
-      worker.terminate().then(() => {}),
-    );
-  });
-  const lastLsn = recordEnds.find((lsn) => lsn > startLsn + 4_000_000)!;
-  await receive(context, timelines, threads, wal.subarray(0, lastLsn - startLsn));
-  await timeline.waitLsn(lastLsn, TIMEOUT_MS);
-  assert.equal(worker.threadId, -1);
-  getImage.mock.restore();
   assertSameHistory(timeline, [lastLsn]);
 });
 
@@ -352,7 +214,7 @@ test('the bound on used xids stays exact when records wait for the disk', async 
     throw new UncachedError('layer', Promise.resolve());
   };
   const lastLsn = recordEnds.find((lsn) => lsn > startLsn + 1_000_000)!;
-  await receive(context, timelines, new IngestThreads(silent, 0), wal.subarray(0, lastLsn - startLsn));
+  await receive(context, timelines, wal.subarray(0, lastLsn - startLsn));
   await timeline.waitLsn(lastLsn, TIMEOUT_MS);
   assert(aborted.size > 3);
   let nextXid = decodeCheckpointState(timeline.getImage(CHECKPOINT_STATE_KEY, startLsn)!).checkPoint.nextXid;
