@@ -11,6 +11,7 @@
  */
 import { connect, type OnReadOpts, type Socket } from 'node:net';
 import { errorTable, type ErrorCode, StrataError } from '../base/errors.ts';
+import { FrameAssembler } from '../base/net/frame-assembler.ts';
 import { encodeFrame, type Frame, FrameReader } from '../base/net/frames.ts';
 import { DEFAULT_PINGS, keepPinging, type PingOptions } from '../base/net/pings.ts';
 import { certificateProblem, dial } from '../base/net/transport.ts';
@@ -39,6 +40,7 @@ import {
   type TimelineList,
   type TimelineProgress,
   type TimelineWalStatus,
+  MAX_WAL_BYTES,
   type WalChunk,
   type WalUpload,
 } from './safekeeper-protocol.ts';
@@ -48,6 +50,10 @@ export type { PageserverFeedback, TimelineProgress, TimelineWalStatus, WalChunk 
 const CONNECT_TIMEOUT_MS = 5_000;
 const CALL_TIMEOUT_MS = 30_000;
 const RECEIVE_BYTES = 16 * 1024;
+const SHARED_RECEIVE_BYTES = 256 * 1024;
+/** The size of the reused buffers for large WAL frames, and the smallest frame that gets one. */
+const REUSED_BYTES = MAX_WAL_BYTES + 64;
+const REUSED_FROM_BYTES = 32 * 1024;
 /**
  * If the buffers of one socket write total less than this, they are concatenated first. That is cheaper than writing
  * several small buffers.
@@ -56,6 +62,9 @@ const JOINED_BYTES_MAX = 4 * 1024;
 /** Reading from a safekeeper's socket is paused when this many received frames have not been consumed yet. */
 const MAX_QUEUED_FRAMES = 16;
 const PING = encodeFrame(FRAME.ping);
+
+/** The connections that keep their frames all receive into this buffer, because they copy each read at once. */
+let sharedBuffer: Buffer | undefined;
 
 export interface SafekeeperAddress {
   readonly host: string;
@@ -166,6 +175,8 @@ export interface ReadWalOptions extends SafekeeperEndpoint, ReadRequest {
    * second.
    */
   readonly onConnected?: (hurry: (lsn: Lsn) => void) => void;
+  /** If true, a chunk's bytes are valid only until the next chunk is requested. That is much cheaper for bulk WAL. */
+  readonly reusesMemory?: boolean;
 }
 
 /**
@@ -186,8 +197,16 @@ export async function* readWal(options: ReadWalOptions): AsyncGenerator<WalChunk
   const onOpen = (connection: SafekeeperConnection): void => {
     onConnected?.((lsn) => connection.write(encodeHurry(lsn)));
   };
-  for await (const frame of streamFrames(options, encodeJson(FRAME.read, request), signal, onOpen)) {
+  const free: ArrayBufferLike[] = [];
+  const isReused = (sizeBytes: number): boolean =>
+    options.reusesMemory === true && sizeBytes >= REUSED_FROM_BYTES && sizeBytes <= REUSED_BYTES;
+  const allocate = (sizeBytes: number): Buffer =>
+    isReused(sizeBytes)
+      ? Buffer.from(free.pop() ?? Buffer.allocUnsafeSlow(REUSED_BYTES).buffer, 0, sizeBytes)
+      : Buffer.allocUnsafe(sizeBytes);
+  for await (const frame of streamFrames(options, encodeJson(FRAME.read, request), signal, onOpen, allocate)) {
     if (frame.type === FRAME.wal) yield decodeWal(frame.payload);
+    if (isReused(frame.payload.length)) free.push(frame.payload.buffer);
   }
 }
 
@@ -400,6 +419,8 @@ export interface ConnectionHandlers {
    * previous one, because receiving into one reused buffer is cheaper.
    */
   readonly keepsFrames?: boolean;
+  /** Returns the memory for a frame that the handler keeps. */
+  readonly allocate?: ((sizeBytes: number) => Buffer) | undefined;
   /** Called once when the connection closes, whichever side closed it. */
   onClose(error: StrataError): void;
 }
@@ -415,11 +436,11 @@ export class SafekeeperConnection {
   #closed = false;
 
   constructor(endpoint: SafekeeperEndpoint, handlers: ConnectionHandlers) {
-    const { keepsFrames = true } = handlers;
+    const { keepsFrames = true, allocate = (sizeBytes: number) => Buffer.allocUnsafe(sizeBytes) } = handlers;
     const { host, port, socketPath, nodeId } = endpoint.address;
     this.#handlers = handlers;
     this.#name = `safekeeper ${host}:${port}`;
-    const reader = new FrameReader();
+    const reader = keepsFrames ? new FrameAssembler(allocate) : new FrameReader();
     const onGreeted = (payload: Buffer): void => {
       const { nodeId: actualId, version } = decodeHelloReply(payload);
       if (nodeId !== undefined && actualId !== nodeId) {
@@ -440,7 +461,7 @@ export class SafekeeperConnection {
           else if (frame.type === FRAME.error) this.#close(toError(decodeJson(frame.payload) as ErrorBody));
           else if (frame.type !== FRAME.pong) handlers.onFrame(frame);
         }
-        if (!keepsFrames) reader.keepRest();
+        if (reader instanceof FrameReader) reader.keepRest();
       } catch (error) {
         this.#close(
           error instanceof StrataError
@@ -449,13 +470,13 @@ export class SafekeeperConnection {
         );
       }
     };
-    const onread = keepsFrames ? undefined : receiveInto(Buffer.allocUnsafeSlow(RECEIVE_BYTES), receive);
+    sharedBuffer ??= Buffer.allocUnsafeSlow(SHARED_RECEIVE_BYTES);
+    const onread = receiveInto(keepsFrames ? sharedBuffer : Buffer.allocUnsafeSlow(RECEIVE_BYTES), receive);
     const socket =
       socketPath === undefined
         ? dial({ host, port }, 'safekeeper', endpoint.token, onread)
         : connect({ path: socketPath, onread });
     this.#socket = socket;
-    if (keepsFrames) socket.on('data', receive);
     const timer = setTimeout(
       () =>
         this.#close(new StrataError('unavailable', `${this.#name} did not respond within ${CONNECT_TIMEOUT_MS} ms`)),
@@ -559,12 +580,14 @@ async function* streamFrames(
   opening: Buffer,
   signal: AbortSignal | undefined,
   onOpen?: (connection: SafekeeperConnection) => void,
+  allocate?: ConnectionHandlers['allocate'],
 ): AsyncGenerator<Frame, void, void> {
   if (signal?.aborted) return;
   const queue: Frame[] = [];
   let closed: StrataError | undefined;
   let wake: (() => void) | undefined;
   const connection = new SafekeeperConnection(endpoint, {
+    allocate,
     onFrame: (frame) => {
       queue.push(frame);
       if (queue.length >= MAX_QUEUED_FRAMES) connection.pause();

@@ -1,6 +1,7 @@
 import assert from 'node:assert/strict';
 import * as fc from 'fast-check';
 import { test } from 'node:test';
+import { FrameAssembler } from './frame-assembler.ts';
 import { encodeFrame, FRAME_HEADER_BYTES, FrameReader, freeIfUnshared } from './frames.ts';
 
 const STREAMED = 7;
@@ -72,4 +73,27 @@ test('freeing the memory of one frame never corrupts another frame', async () =>
       assert.deepEqual(read.filter(isKept), payloads.filter(isKept));
     }),
   );
+});
+
+test('FrameAssembler keeps no reference to a chunk, however the byte stream is split', async () => {
+  const frames = fc.array(fc.record({ type: fc.nat(255), payload: fc.uint8Array({ maxLength: 300 }) }));
+  await fc.assert(
+    fc.property(frames, fc.integer({ min: 1, max: 400 }), (written, chunkBytes) => {
+      const stream = Buffer.concat(written.map(({ type, payload }) => encodeFrame(type, payload)));
+      const assembler = new FrameAssembler((sizeBytes) => Buffer.alloc(sizeBytes));
+      const chunk = Buffer.alloc(chunkBytes);
+      const read = [];
+      for (let at = 0; at < stream.length; at += chunkBytes) {
+        assembler.push(chunk.subarray(0, stream.copy(chunk, 0, at)));
+        for (let frame = assembler.next(); frame !== undefined; frame = assembler.next()) read.push(frame);
+      }
+      assert.deepEqual(
+        read,
+        written.map(({ type, payload }) => ({ type, payload: Buffer.from(payload) })),
+      );
+    }),
+  );
+  const assembler = new FrameAssembler(() => assert.fail('allocated'));
+  assembler.push(Buffer.from('HTTP/1.1 400'));
+  assert.throws(() => assembler.next(), /too large/);
 });

@@ -45,6 +45,11 @@ export function freeIfUnshared(bytes: Buffer, headerBytes = 0): void {
   if (memory.byteLength > 0 && memory.byteLength === headerBytes + bytes.length) memory.transfer(0);
 }
 
+export function checkFrameLength(type: number, length: number, maxBytes = DEFAULT_MAX_PAYLOAD_BYTES): void {
+  if (length <= maxBytes) return;
+  throw new StrataError('bad-request', `frame of type ${type} is too large: ${length} bytes, the limit is ${maxBytes}`);
+}
+
 /** Extracts frames from chunks as they arrive. Payloads may share memory with a pushed chunk. */
 export class FrameReader {
   /**
@@ -85,12 +90,7 @@ export class FrameReader {
     const header = this.#first(FRAME_HEADER_BYTES);
     const length = header.readUInt32LE(0);
     const type = header[4] ?? 0;
-    if (length > this.maxPayloadBytes) {
-      throw new StrataError(
-        'bad-request',
-        `frame of type ${type} is too large: ${length} bytes, the limit is ${this.maxPayloadBytes}`,
-      );
-    }
+    checkFrameLength(type, length, this.maxPayloadBytes);
     const whole = FRAME_HEADER_BYTES + length;
     if (this.#bufferedBytes < whole) return undefined;
     const bytes = this.#first(whole);

@@ -355,7 +355,8 @@ export class WalReceiver {
     const { signal } = aborter;
     try {
       log.debug({ timelineId, safekeeper: address, fromLsn: formatLsn(fromLsn) }, 'WAL stream started');
-      for await (const chunk of readWal({ address, token, tenantId, timelineId, fromLsn, signal, onConnected })) {
+      const request = { address, token, tenantId, timelineId, fromLsn, signal, onConnected };
+      for await (const chunk of readWal({ ...request, reusesMemory: true })) {
         stream.lastChunkMs = performance.now();
         if (chunk.bytes.length === 0) continue;
         idle.refresh();
@@ -363,6 +364,7 @@ export class WalReceiver {
         reader.push(chunk.lsn, chunk.bytes);
         const ingested = this.#ingestAll(reader, reception, timeline, signal);
         if (!(await ingested.finally(() => timelines.moved(timeline)))) return;
+        reader.keepRest();
         this.#progressed(reception, reader.pushLsn);
         await timeline.writable();
         await timelines.memoryRoom(signal);

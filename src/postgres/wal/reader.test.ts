@@ -84,6 +84,26 @@ test('records are reassembled across pages and segments for any chunking of the 
   );
 });
 
+test('a chunk can be overwritten after keepRest', async () => {
+  await fc.assert(
+    fc.property(starts, lengths, chunkLengths, (start, sizes, cuts) => {
+      const wal = makeWal(start, sizes);
+      const [whole, reusing] = [0, 1].map(() => new WalReader(start, TEST_VERSION, { prevLsn: wal.prevLsn }));
+      whole!.push(start, wal.bytes);
+      for (const chunk of chunksOf(wal.bytes, cuts)) {
+        const copy = Buffer.from(chunk);
+        reusing!.push(reusing!.pushLsn, copy);
+        for (let record = reusing!.next(); record !== undefined; record = reusing!.next())
+          assert.deepEqual(record.bytes, whole!.next()?.bytes);
+        reusing!.keepRest();
+        copy.fill(0xee);
+      }
+      assert.equal(whole!.next(), undefined);
+    }),
+    { numRuns: 30 },
+  );
+});
+
 test("a WAL record boundary tracker restarted at a record's end finds the same boundaries", async () => {
   await fc.assert(
     fc.property(starts, lengths, chunkLengths, fc.nat(), (start, sizes, cuts, pick) => {

@@ -3,7 +3,7 @@
  *
  * The caller pushes chunks of any size and takes records one at a time. A record that lies within one page and one
  * chunk is a view into that chunk. Only records that span pages or chunks are copied. A chunk must therefore not be
- * modified after it is pushed, and stays in memory as long as any of its records.
+ * modified while its records are in use or before `keepRest`, and stays in memory as long as any of its records.
  *
  * The reader validates every page header, including the remaining length of a continued record. It also validates each
  * record's resource manager, length, CRC and link to the previous record, so stale bytes are never mistaken for WAL. A
@@ -35,7 +35,13 @@ import {
   pageOverwritesRecord,
   XLP_FIRST_IS_CONTRECORD,
 } from './page-header.ts';
-import { decodeWalRecordAt, MAX_RECORD_SIZE, RECORD_HEADER_SIZE, XLR_RMGR_INFO_MASK } from './record.ts';
+import {
+  decodeWalRecord,
+  decodeWalRecordAt,
+  MAX_RECORD_SIZE,
+  RECORD_HEADER_SIZE,
+  XLR_RMGR_INFO_MASK,
+} from './record.ts';
 import type { WalRecord } from './record.ts';
 
 const XLOG_SWITCH = 0x40;
@@ -127,6 +133,17 @@ export class WalReader {
     this.#at = 0;
     this.#bytes = fresh;
     this.#view = viewOf(fresh);
+  }
+
+  /** Copies what is still needed of the last chunk, so that the caller can overwrite it once `next` has no record. */
+  keepRest(): void {
+    this.#base += this.#at;
+    this.#bytes = Buffer.from(this.#bytes.subarray(this.#at));
+    this.#view = viewOf(this.#bytes);
+    this.#at = 0;
+    const pending = this.#pending;
+    if (pending === undefined) return;
+    this.#pending = decodeWalRecord(Buffer.from(pending.bytes), pending.startLsn, pending.endLsn);
   }
 
   /**
