@@ -41,8 +41,8 @@ export interface History {
   readonly memoryLayers: readonly MemoryLayer[];
   readonly layerMap: LayerMap;
   /**
-   * Called when a page of this history has needed a long chain of `count` records. `inheritedLsn` is the LSN of the read
-   * if the reader is a descendant.
+   * Called when a page of this history has needed a long chain of `count` records. `inheritedLsn` is the LSN of the
+   * read if the reader is a descendant.
    */
   noteReplay?(count: number, inheritedLsn: Lsn | undefined): void;
 }

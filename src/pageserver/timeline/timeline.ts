@@ -79,8 +79,8 @@ export interface TimelineOptions {
   /** Called when the timeline's garbage collection horizon has moved. */
   readonly onHorizon?: (timeline: Timeline) => void;
   /**
-   * Called from within a read, each time that reads have replayed `count` more of the timeline's records in long chains.
-   * `inheritedLsn` is the LSN of that read if the reader is a descendant.
+   * Called from within a read, each time that reads have replayed `count` more of the timeline's records in long
+   * chains. `inheritedLsn` is the LSN of that read if the reader is a descendant.
    */
   readonly onReplay?: (timeline: Timeline, count: number, inheritedLsn: Lsn | undefined) => void;
   readonly onStep?: OnStep;

@@ -1,10 +1,12 @@
 import assert from 'node:assert/strict';
 import { randomBytes } from 'node:crypto';
+import { once } from 'node:events';
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmdirSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { afterEach, beforeEach, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
+import { Worker } from 'node:worker_threads';
 import * as fc from 'fast-check';
 import { encodePoke, replayPoke } from '../../../test/pageserver/history-model.ts';
 import { createLog } from '../../base/log.ts';
@@ -401,6 +403,27 @@ describe('compaction bounds the cost of reads and does not change their results'
     await timelines.compaction.settled();
     assert(replayCount > 500);
     assert.equal(root.index.layers, layers);
+  });
+
+  test('a key with more values than fit in memory is compacted', async () => {
+    const resourceLimits = { maxOldGenerationSizeMb: 48 };
+    const worker = new Worker(new URL('merge-thread.ts', import.meta.url), { resourceLimits });
+    await open({
+      merge: async (job) => {
+        worker.postMessage({ id: 1, job });
+        return (await once(worker, 'message'))[0].reply.layers;
+      },
+      close: async () => void (await worker.terminate()),
+    });
+    const root = await importRoot();
+    const key = relationSizeKey(1663, 5, 100, 0);
+    for (let count = 1; count <= 600_000; count++) {
+      root.put(key, LSN + count * 8, encodeCountImage(count));
+      root.advance(LSN + count * 8, LSN + count * 8 - 8);
+    }
+    await root.flush();
+    assert(await timelines.compaction.merge(root, (runs) => runs));
+    for (const count of [1, 333_333, 600_000]) assert.equal(root.getImage(key, LSN + count * 8)!.readUInt32LE(), count);
   });
 
   test('compaction in a worker thread leaves no unreferenced layer files', async () => {

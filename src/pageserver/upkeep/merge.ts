@@ -15,6 +15,9 @@
  * - A long chain of changes that only the horizon needs is replaced by an image.
  * - WAL index chunks are kept from the one with the last record at the horizon. Below that, only chunks with the last
  *   record at a retained LSN are kept, because searches use them (timeline/wal-search.ts).
+ *
+ * A key can have more values than fit in memory. They are written in parts, each of which ends before a self-contained
+ * value. No read needs values of two parts.
  */
 
 import assert from 'node:assert/strict';
@@ -51,6 +54,8 @@ const SLICE_MS = 5;
  */
 const MEMORY_STEP_BYTES = 16 * 1024;
 const FREE_COUNT_MAX = 4;
+/** The most buffers that await reuse. Within a key that needs more, they are left to the garbage collector. */
+const LEFT_COUNT_MAX = 64;
 
 /** The description of a compaction job. It is plain data, so that it can be sent to another thread. */
 export interface MergeJob {
@@ -110,6 +115,10 @@ class Merge {
   readonly #lsnEnd: Lsn;
   readonly #written: LayerDescription[] = [];
   #writer: LayerWriter | undefined;
+  /** The last key that was written to. */
+  #current: { readonly key: Key; readonly chain: ImageChain | undefined } | undefined;
+  readonly #pace = new MergePace();
+  #sliceStartMs = performance.now();
   /**
    * A reusable buffer for the page image that compaction built last. Allocating a buffer for each image would cost more
    * than building the image.
@@ -145,10 +154,8 @@ class Merge {
   }
 
   async run(): Promise<LayerDescription[]> {
-    const { runs, directory, cancel, urgency } = this.#job;
+    const { runs, directory } = this.#job;
     const sources = runs.map((run) => new RunCursor(run.map((layer) => this.#file(directory, layer))));
-    const pace = new MergePace();
-    let sliceStartMs = performance.now();
     try {
       for (;;) {
         let key: Key | undefined;
@@ -157,16 +164,8 @@ class Merge {
           if (current !== undefined && (key === undefined || compareKeys(current.key, key) < 0)) key = current.key;
         }
         if (key === undefined) break;
-        const entries: LayerEntry[] = [];
-        for (const source of sources) source.take(key, entries);
-        await this.#writeKey(key, entries);
+        await this.#mergeKey(key, sources);
         for (const source of sources) source.recycle();
-        if (performance.now() - sliceStartMs > SLICE_MS) {
-          if (Atomics.load(cancel, 0) !== 0) throw new MergeCancelled('compaction was cancelled');
-          const pauseMs = Atomics.load(urgency, 0) === 0 ? pace.pauseMs() : 0;
-          await (pauseMs > 0 ? sleep(pauseMs) : yieldToOthers());
-          sliceStartMs = performance.now();
-        }
       }
       await this.#finishLayer();
       return this.#written;
@@ -182,10 +181,42 @@ class Merge {
     for (const file of this.#files) file.close();
   }
 
-  async #writeKey(key: Key, all: readonly LayerEntry[]): Promise<void> {
-    const entries = this.#job.retention === undefined ? all : this.#needed(key, all, this.#job.retention);
+  async #mergeKey(key: Key, sources: readonly RunCursor[]): Promise<void> {
+    let part: LayerEntry[] = [];
+    for (const source of sources) {
+      for (let entries = source.take(key); entries !== undefined; entries = source.take(key)) {
+        const lastBase = entries.findLastIndex(({ value }) => needsNoPrior(value[0]!));
+        for (let i = 0; i < entries.length; i++) {
+          if (i === lastBase && part.length > 0) {
+            await this.#writePart(key, part, entries[i]!.lsn);
+            part = [];
+          }
+          part.push(entries[i]!);
+        }
+      }
+    }
+    await this.#writePart(key, part, undefined);
+  }
+
+  async #pause(): Promise<void> {
+    const { cancel, urgency } = this.#job;
+    if (Atomics.load(cancel, 0) !== 0) throw new MergeCancelled('compaction was cancelled');
+    const pauseMs = Atomics.load(urgency, 0) === 0 ? this.#pace.pauseMs() : 0;
+    await (pauseMs > 0 ? sleep(pauseMs) : yieldToOthers());
+    this.#sliceStartMs = performance.now();
+  }
+
+  /** `nextPartLsn` is the LSN of the self-contained value that follows this part of the key's values, if any. */
+  async #writePart(key: Key, all: readonly LayerEntry[], nextPartLsn: Lsn | undefined): Promise<void> {
+    if (performance.now() - this.#sliceStartMs > SLICE_MS) await this.#pause();
+    const { retention } = this.#job;
+    const entries = retention === undefined ? all : this.#needed(key, all, retention, nextPartLsn);
     if (entries.length === 0) return;
-    if (this.#writer !== undefined && this.#writer.valueBytes >= LAYER_BYTES) await this.#finishLayer();
+    if (this.#current?.key !== key) {
+      this.#current = { key, chain: holdsPages(key) ? new ImageChain(this, key) : undefined };
+      if (this.#writer !== undefined && this.#writer.valueBytes >= LAYER_BYTES) await this.#finishLayer();
+    }
+    const { chain } = this.#current;
     const { directory, timelineId } = this.#job;
     const writer = (this.#writer ??= await LayerWriter.create(directory, {
       kind: 'delta',
@@ -194,10 +225,9 @@ class Merge {
       lsnEnd: this.#lsnEnd,
       revision: this.#job.revision,
     }));
-    const chain = holdsPages(key) ? new ImageChain(this, key) : undefined;
     for (let i = 0; i < entries.length; i++) {
       const { lsn, value } = entries[i]!;
-      const nextLsn = entries[i + 1]?.lsn;
+      const nextLsn = entries[i + 1]?.lsn ?? nextPartLsn;
       // A layer file has a separate section for the newest image of each page, which is what most reads need. If the
       // page's last value is an image, write it to that section.
       const isNewest = chain !== undefined && nextLsn === undefined;
@@ -217,7 +247,7 @@ class Merge {
     this.#writer = undefined;
   }
 
-  #needed(key: Key, entries: readonly LayerEntry[], retention: Retention): readonly LayerEntry[] {
+  #needed(key: Key, entries: readonly LayerEntry[], retention: Retention, nextPartLsn?: Lsn): readonly LayerEntry[] {
     const { horizonLsn, lsns } = retention;
     if (entries[0]!.lsn >= horizonLsn) return entries;
     if (key.kind === KEY_KIND.walIndex && !this.#isChunkNeeded(bucketOfChunkKey(key), retention)) return [];
@@ -232,7 +262,7 @@ class Merge {
      * The loop visits a key's values from newest to oldest. This is the LSN of the last visited value that is
      * self-contained, such as a page image. Reads at or after this LSN need no older value.
      */
-    let nextBaseLsn: Lsn = Infinity;
+    let nextBaseLsn: Lsn = nextPartLsn ?? Infinity;
     for (let i = entries.length - 1; i >= 0; i--) {
       const entry = entries[i]!;
       const { lsn } = entry;
@@ -425,14 +455,13 @@ class RunCursor {
     this.current = this.#entries.next().value;
   }
 
-  /** Appends the layer entries of `key` to the array `to`, and advances the cursor past them. */
-  take(key: Key, to: LayerEntry[]): void {
-    while (this.current !== undefined && compareKeys(this.current.key, key) === 0) {
-      const { entries, left } = this.current;
-      for (let i = 0; i < entries.length; i++) to.push(entries[i]!);
-      this.#left.push(...left);
-      this.current = this.#entries.next().value;
-    }
+  /** Returns the next entries and advances the cursor past them, or returns undefined if they have another key. */
+  take(key: Key): readonly LayerEntry[] | undefined {
+    if (this.current === undefined || compareKeys(this.current.key, key) !== 0) return undefined;
+    const { entries, left } = this.current;
+    if (this.#left.length < LEFT_COUNT_MAX) this.#left.push(...left);
+    this.current = this.#entries.next().value;
+    return entries;
   }
 
   /** Invalidates the entries returned so far, and makes their memory reusable. */
