@@ -17,9 +17,12 @@ const ZSTD_E_END = constants.ZSTD_e_end;
 /**
  * Compression options. They raise zstd's minimum match length, because short matches in Postgres' four- and eight-byte
  * aligned data are mostly coincidental. By default, zstd searches for shorter matches in inputs of up to 16 KiB. That
- * saves no space here, and slows down compression and decompression.
+ * saves no space here, and slows down compression and decompression. A hash table that fits into the CPU's
+ * first cache compresses as well as the default one, and faster.
  */
-const OPTIONS = { params: { [constants.ZSTD_c_compressionLevel]: 1, [constants.ZSTD_c_minMatch]: 6 } };
+const OPTIONS = {
+  params: { [constants.ZSTD_c_compressionLevel]: 1, [constants.ZSTD_c_minMatch]: 6, [constants.ZSTD_c_hashLog]: 12 },
+};
 
 interface Handle {
   writeSync(
