@@ -53,16 +53,14 @@ RUN --mount=type=cache,target=/root/.npm export PATH=/opt/npm/bin:$PATH \
 
 FROM dependencies AS package
 COPY . .
-# Node's compile cache is valid only for the paths, the user and the V8 flags that it was created with. All other roles and the CLI have control's flags.
+# Node's compile cache is valid only for the paths and the user that it was created with.
 RUN --mount=type=cache,target=/var/cache/strata export NODE_COMPILE_CACHE=/var/cache/strata \
  && cache=/opt/strata/node_modules/.cache/strata \
  && bin/node tools/build-package.ts && bin/node tools/native-libraries.ts $cache \
  && cp -r --parents LICENSE package.json bin dist deploy/entrypoint tools/load-package.ts /opt/strata \
  && cp -r /runtime/node_modules /opt/strata && chmod -R a+rX /opt/strata && chown 1000 $cache \
- && for role in control safekeeper pageserver; do \
-      NODE_COMPILE_CACHE=$cache STRATA_MAIN=tools/load-package.ts \
-        setpriv --reuid 1000 --regid 1000 --clear-groups /opt/strata/bin/strata run $role || exit; \
-    done \
+ && NODE_COMPILE_CACHE=$cache STRATA_MAIN=tools/load-package.ts \
+      setpriv --reuid 1000 --regid 1000 --clear-groups /opt/strata/bin/strata \
  && rm -r /opt/strata/tools /opt/strata/node_modules/* && chown -R 0:0 $cache && chmod -R a+rX $cache
 
 # The layers are ordered by how often they change. A change in src/ replaces only the last one.

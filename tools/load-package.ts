@@ -1,6 +1,6 @@
 /**
  * Loads every module of the built package, so that Node stores them in its compile cache. Node keeps one cache for each
- * user and set of V8 flags, so deploy/Dockerfile runs this file through bin/strata, once for each set of flags.
+ * user and set of V8 flags, so deploy/Dockerfile runs this file through bin/strata, as the image's user.
  */
 import { globSync } from 'node:fs';
 import { resolve } from 'node:path';

@@ -5,6 +5,7 @@ import { StrataError } from '../base/errors.ts';
 import { ignoreOutputErrors } from '../base/log-writer.ts';
 import { Cleanup } from '../base/process/cleanup.ts';
 import { exitIfLingering, onceAskedToStop } from '../base/process/foreground.ts';
+import { setHeapGrowth } from '../base/process/heap-growth.ts';
 import { freeMemoryWhenIdle } from '../base/process/idle-memory.ts';
 import { notifyReady } from '../base/process/systemd.ts';
 import { reportProgress } from '../base/request-progress.ts';
@@ -30,6 +31,7 @@ export async function runRole(options: RunOptions, version: string): Promise<voi
     console.log('ready');
     await notifyReady();
     flushCompileCache();
+    setHeapGrowth(options.role);
     freeMemoryWhenIdle(role.resting);
     await Promise.race([stopped, role.failed ?? stopped]);
     await role.drain?.();

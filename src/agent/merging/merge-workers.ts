@@ -19,8 +19,7 @@ export function mergeWorkers(cpus: SharedCpu | undefined, log: Logger): MergeWor
   return new WorkerPool({
     name: 'merge worker',
     script: join(import.meta.dirname, 'merge-worker.ts'),
-    // By default, V8 lets garbage grow to several times the rows that a merge holds.
-    nodeFlags: ['--disable-warning=ExperimentalWarning', '--heap-growing-percent=50'],
+    nodeFlags: ['--disable-warning=ExperimentalWarning'],
     env: withoutPgVariables(process.env),
     workersMax: WORKERS_MAX,
     idleMs: IDLE_MS,

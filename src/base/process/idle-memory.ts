@@ -50,7 +50,11 @@ let collect: ((options: { type: 'major'; flavor: 'last-resort' }) => void) | und
 
 /** Runs V8's most thorough garbage collection (`last-resort`), which also shrinks the heap's young generation. */
 function collectGarbage(): void {
-  if (collect === undefined) setFlagsFromString('--expose-gc');
-  collect ??= runInNewContext('gc') as NonNullable<typeof collect>;
+  if (collect === undefined) {
+    setFlagsFromString('--expose-gc');
+    collect = runInNewContext('gc') as NonNullable<typeof collect>;
+    // With the flag, V8 would reject the cached code of each module that is loaded later.
+    setFlagsFromString('--no-expose-gc');
+  }
   collect({ type: 'major', flavor: 'last-resort' });
 }

@@ -23,6 +23,7 @@ import { type Metric, readCounted } from '../metrics.ts';
 import type { StorePlace } from '../store-access.ts';
 import type { Credentials } from '../trust/credentials.ts';
 import { Identity } from '../trust/identity.ts';
+import { setHeapGrowth } from './heap-growth.ts';
 import { type IdleHooks, freeMemoryWhenIdle } from './idle-memory.ts';
 
 export const PING = 'ping';
@@ -114,6 +115,7 @@ export async function runServiceProcess<Config extends { readonly credentials: C
     throw error;
   });
   flushCompileCache();
+  setHeapGrowth(process.argv[2] ?? '');
   metrics = service.metrics?.bind(service);
   freeMemoryWhenIdle(service.resting);
   say(JSON.stringify(ready));

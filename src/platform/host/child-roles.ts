@@ -27,17 +27,12 @@ interface ChildOptions {
   readonly onFailure?: ((error: StrataError) => void) | undefined;
 }
 
-/**
- * A V8 flag that makes full garbage collections rarer. Storage processes have small heaps, because WAL and pages are in
- * external buffers. By default, V8 would run a full collection for every few megabytes of such data.
- */
-const FEWER_COLLECTIONS = '--heap-growing-percent=300';
 /** Node flags by role, appended to those of bin/strata. */
 const NODE_FLAGS: Readonly<Record<ProcessRole, readonly string[]>> = {
   // The pageserver allocates heavily under load, so restore Node's default young generation settings, which bin/strata
   // overrides.
-  pageserver: ['--max-semi-space-size=16', '--parallel-scavenge', FEWER_COLLECTIONS],
-  safekeeper: [FEWER_COLLECTIONS],
+  pageserver: ['--max-semi-space-size=16', '--parallel-scavenge'],
+  safekeeper: [],
   proxy: [],
 };
 
