@@ -188,7 +188,7 @@ export async function runCli(commandLine: readonly string[], options: CliOptions
   try {
     let program = await build(named);
     let ordered = moveOptions(program, ours);
-    if (!named.some(({ name }) => name === ordered[0])) {
+    if (!named.some(({ name }) => name === ordered[0]) && ordered[0] !== '--version') {
       program = await build(COMMANDS);
       ordered = moveOptions(program, ours);
     }

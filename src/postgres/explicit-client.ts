@@ -11,17 +11,16 @@ import type { TLSSocket } from 'node:tls';
 import { Client, type ClientConfig } from 'pg';
 import { startTimeLimit } from '../base/time-limit.ts';
 import { certificateHash } from './auth/channel-binding.ts';
-import { withoutPgVariables } from './pg-variables.ts';
 import { ScramClient } from './scram.ts';
 
 export class ExplicitClient extends Client {
   readonly #connectTimeoutMs: number;
 
   constructor(config: ClientConfig) {
-    // `pg` has no option to ignore the PG* variables, so hide them. It reads them only in its constructor, which is
-    // synchronous.
+    // `pg` has no option to ignore the PG* variables, so hide the environment. It reads them only in its constructor,
+    // which is synchronous.
     const environment = process.env;
-    process.env = withoutPgVariables(environment);
+    process.env = {};
     try {
       super({ ...config, connectionTimeoutMillis: 0, password: config.password || noPassword });
     } finally {

@@ -95,6 +95,11 @@ import { registerBuilds } from '../projects/routes/build-routes.ts';
 
 /** `AjvCompiler` caches one validator compiler per set of options. */
 const compiler = AjvCompiler();
+const AJV_OPTIONS = {
+  ...{ coerceTypes: false, removeAdditional: false, verbose: true, allowUnionTypes: true },
+  // A route's first request waits for its validator. TypeBox builds the schemas, so they need no validation themselves.
+  ...{ validateSchema: false, code: { optimize: false } },
+};
 const VERSION = packageVersion();
 const BODY_LIMIT_BYTES = 1024 * 1024;
 const REQUEST_TIMEOUT_MS = 60_000;
@@ -161,7 +166,7 @@ export function createApiServer(options: ApiServerOptions): FastifyInstance {
         .send(body);
     },
     genReqId: (request) => chooseRequestId(request.headers['x-request-id']),
-    ajv: { customOptions: { coerceTypes: false, removeAdditional: false, verbose: true, allowUnionTypes: true } },
+    ajv: { customOptions: AJV_OPTIONS },
     schemaController: { compilersFactory: { buildValidator: compileLazily } },
     schemaErrorFormatter: (errors, part) => new StrataError('bad-request', describeInvalid(errors[0], part)),
   });
