@@ -177,19 +177,22 @@ export class TestPlatform {
     });
     this.#child = child;
     this.#output = '';
+    const started = Promise.withResolvers<boolean>();
     const collect = (chunk: Buffer): void => {
       this.#output += chunk.toString();
+      if (/^ready$|"state":"ready"\}$/m.test(this.#output)) started.resolve(true);
     };
     child.stdout.on('data', collect);
     child.stderr.on('data', collect);
-    const deadline = Date.now() + START_TIMEOUT_MS;
-    while (!/^ready$|"state":"ready"\}$/m.test(this.#output)) {
-      if (child.exitCode !== null || child.signalCode !== null || Date.now() > deadline) {
-        child.kill('SIGKILL');
-        throw new Error(`the platform did not start:\n${this.#output}\n${this.logs()}`);
-      }
-      await sleep(5);
-    }
+    child.once('close', () => started.resolve(false));
+    const timer = setTimeout(started.resolve, START_TIMEOUT_MS, false);
+    const isStarted = await started.promise;
+    clearTimeout(timer);
+    // `ready` can arrive before the last lines of the other stream.
+    await sleep(5);
+    if (isStarted) return;
+    child.kill('SIGKILL');
+    throw new Error(`the platform did not start:\n${this.#output}\n${this.logs()}`);
   }
 
   /** What the platform printed since its last start. */
