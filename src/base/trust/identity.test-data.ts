@@ -1,4 +1,5 @@
 /** Test helpers that issue tokens and credentials for a Strata installation, given its secret. */
+import { CertificateAuthority, makeRoot } from './certificate-authority.ts';
 import type { Credentials } from './credentials.ts';
 import { Identity } from './identity.ts';
 import { Issuer } from './issuer.ts';
@@ -18,7 +19,5 @@ export async function identityOf(secret: Uint8Array, role: Role): Promise<Identi
 
 /** Creates a token issuer with a new certificate authority, so that the processes that get its credentials use TLS. */
 export async function tlsIssuer(secret: Uint8Array): Promise<Issuer> {
-  // The certificate authority is imported on demand, because it is slow to load.
-  const { CertificateAuthority, makeRoot } = await import('./certificate-authority.ts');
-  return new Issuer({ secret, authority: await CertificateAuthority.of(await makeRoot('Test')) });
+  return new Issuer({ secret, authority: new CertificateAuthority(makeRoot('Test')) });
 }
