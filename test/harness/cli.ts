@@ -18,7 +18,7 @@ export interface CommandResult {
 const IN_PROCESS = new Set([
   ...['branches', 'connection-string', 'databases', 'doctor', 'endpoints', 'extensions', 'masks', 'operations'],
   ...['projects', 'roles', 'safekeepers', 'shards', 'snapshots', 'status', 'storage'],
-  ...['history', 'merge-requests', 'revert'],
+  ...['api-keys', 'audit', 'history', 'merge-requests', 'quotas', 'revert', 'users'],
 ]);
 
 /**

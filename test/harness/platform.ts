@@ -65,7 +65,7 @@ const OFTEN_STARTED = new Set([
  * Matches the `strata start` arguments that do not affect the contents of a new data directory, and so need no separate
  * cached directory. `--safekeepers 1` matches because it is the default.
  */
-const OF_EACH_START = / ?(--(suspend-timeout|compute-\S+|allow-extensions) \S+|--safekeepers 1(?!\S))/g;
+const OF_EACH_START = / ?(--(suspend-timeout|compute-\S+|allow-extensions|host) \S+|--safekeepers 1(?!\S))/g;
 
 export interface PlatformOptions {
   readonly dataDir?: string;
