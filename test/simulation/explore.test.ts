@@ -1,7 +1,7 @@
 /** Explores all states of small clusters. `npm run simulate -- --explore` accepts larger bounds. */
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { slow } from '../extent.ts';
+import { slow, slowIf } from '../extent.ts';
 import { explore, SMALL_BOUNDS } from './explore.ts';
 import type { Bounds, ExploredBug } from './explored-world.ts';
 import { Violation } from './invariants.ts';
@@ -31,8 +31,11 @@ const BUGS: readonly (readonly [ExploredBug, Partial<Bounds>])[] = [
   ['count-earlier-acks', MOVING],
 ];
 
+/** These take long to find. */
+const DEEP_BUGS: readonly ExploredBug[] = ['accept-older-configuration', 'count-earlier-acks'];
+
 for (const [bug, bounds] of BUGS) {
-  test(`exhaustive exploration finds the planted bug "${bug}"`, (context) => {
+  test(`exhaustive exploration finds the planted bug "${bug}"`, slowIf(DEEP_BUGS.includes(bug)), (context) => {
     assert.throws(
       () => explore({ ...SMALL_BOUNDS, ...bounds }, bug),
       (error) => {

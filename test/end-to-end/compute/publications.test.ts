@@ -12,7 +12,7 @@ import { after, before, describe, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Client } from 'pg';
 import { noPgjdbc, PGJDBC } from '../../clients/programs.ts';
-import { isSlowRun, scaled } from '../../extent.ts';
+import { isSlowRun, scaled, slow } from '../../extent.ts';
 import { isAlive, kill, QUORUM, TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { VanillaPostgres } from '../../harness/vanilla.ts';
 
@@ -182,7 +182,7 @@ for (const [name, args] of Object.entries({
       });
     });
 
-    test('a pgjdbc client can stream changes, as Debezium does', { skip: noPgjdbc }, async (context) => {
+    test('a pgjdbc client can stream changes, as Debezium does', { skip: slow(noPgjdbc).skip }, async (context) => {
       const stream = spawn('java', ['-cp', PGJDBC, 'PgjdbcStream.java'], {
         cwd: join(import.meta.dirname, '../drivers'),
         env: { ...process.env, DATABASE_URL: debezium },

@@ -7,7 +7,7 @@ import { execFile } from 'node:child_process';
 import { cpSync, mkdirSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
-import { after, before, test } from 'node:test';
+import { after, before, describe, test } from 'node:test';
 import { promisify } from 'node:util';
 import knex, { type Knex } from 'knex';
 import { DEBIAN_PYTHON, noDjango } from '../../clients/programs.ts';
@@ -15,17 +15,9 @@ import { slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { MergedBranches, type MergedInto } from './merged-branches.ts';
 
-const checkouts = mkdtempSync(join(tmpdir(), 'strata-migration-tools-'));
+let checkouts: string;
 let platform: TestPlatform;
 let branches: MergedBranches;
-before(async () => {
-  platform = await TestPlatform.start();
-  branches = await MergedBranches.of(platform);
-});
-after(async () => {
-  await platform.destroy();
-  rmSync(checkouts, { recursive: true, force: true });
-});
 
 async function merge(source: string, options: MergedInto = {}): Promise<void> {
   assert.deepEqual((await branches.merge(source, options)).conflicts, []);
@@ -49,40 +41,6 @@ function pull(from: string, into: string): void {
   cpSync(join(checkouts, from), join(checkouts, into), { recursive: true });
 }
 
-test('Django models added on two branches merge, and later migrations run', slow(noDjango), async () => {
-  const migrate = ['makemigrations shop', 'migrate'];
-  await django('main', ['Item'], ...migrate, 'grant add_item');
-  for (const name of ['ann', 'bob']) {
-    await branches.create(name);
-    pull('main', name);
-  }
-  await django('ann', ['Item', 'Coupon'], ...migrate);
-  await django('bob', ['Item', 'Review'], ...migrate, 'grant add_review');
-  for (const name of ['ann', 'bob']) {
-    await merge(name);
-    pull(name, 'main');
-  }
-  const models = ['Item', 'Coupon', 'Review', 'Tag'];
-  const next = await django('main', models, 'makemigrations --merge --noinput', ...migrate, 'show');
-  assert.equal(next, 'item.add_item review.add_review');
-
-  // Check that further merges do not change the IDs of Django's content types on `main`, because running application
-  // servers cache those IDs. At this point, the branch `bob` still has different IDs for the same content types and
-  // permissions.
-  const contentTypes = () => branches.run('main', 'TABLE django_content_type ORDER BY id');
-  const before = await contentTypes();
-  pull('main', 'bob');
-  await django('bob', models, 'migrate', 'grant add_coupon', 'grant add_tag');
-  await merge('main', { into: 'bob' });
-  await django('bob', models, 'migrate --check', 'grant view_review');
-  await merge('bob');
-  assert.equal(await contentTypes(), before, 'the IDs that running servers have cached stay');
-  const granted = await django('main', [...models, 'Last'], 'migrate --check', ...migrate, 'show');
-  assert.equal(granted, 'coupon.add_coupon item.add_item review.add_review review.view_review tag.add_tag');
-  const twice = 'SELECT name FROM django_migrations GROUP BY app, name HAVING count(*) > 1';
-  assert.equal(await branches.run('main', twice), '');
-});
-
 /** Calls `use` with a Knex migrator. Each migration in `names` creates a table of the same name. */
 async function withKnex<T>(branch: string, names: string[], use: (migrator: Knex.Migrator) => Promise<T>): Promise<T> {
   const migrationSource: Knex.MigrationSource<string> = {
@@ -101,26 +59,72 @@ async function withKnex<T>(branch: string, names: string[], use: (migrator: Knex
   }
 }
 
-test('Knex migrations from two branches merge, and later ones run after a merge is undone', async () => {
-  const latest = (branch: string, ...names: string[]) => withKnex(branch, names, (migrator) => migrator.latest());
-  await latest('main', 'first');
-  for (const name of ['cy', 'di']) {
-    await branches.create(name);
-    await latest(name, 'first', 'shared', name);
-  }
-  for (const name of ['cy', 'di']) await merge(name);
-  const all = ['first', 'shared', 'cy', 'di'];
-  assert.deepEqual(await latest('main', ...all), [3, []]);
-  await merge('di', { undo: true });
-  assert.deepEqual(await latest('main', 'first', 'shared', 'cy'), [2, []]);
-  await merge('di');
-  assert.deepEqual(await latest('main', ...all, 'next'), [4, ['next']]);
-  const rollback = () => withKnex('main', [...all, 'next'], (migrator) => migrator.rollback());
-  assert.deepEqual(
-    [await rollback(), await rollback()],
-    [
-      [4, ['next']],
-      [3, ['di']],
-    ],
-  );
+describe('real migration tools', slow(), () => {
+  before(async () => {
+    checkouts = mkdtempSync(join(tmpdir(), 'strata-migration-tools-'));
+    platform = await TestPlatform.start();
+    branches = await MergedBranches.of(platform);
+  });
+  after(async () => {
+    await platform.destroy();
+    rmSync(checkouts, { recursive: true, force: true });
+  });
+
+  test('Django models added on two branches merge, and later migrations run', { skip: noDjango }, async () => {
+    const migrate = ['makemigrations shop', 'migrate'];
+    await django('main', ['Item'], ...migrate, 'grant add_item');
+    for (const name of ['ann', 'bob']) {
+      await branches.create(name);
+      pull('main', name);
+    }
+    await django('ann', ['Item', 'Coupon'], ...migrate);
+    await django('bob', ['Item', 'Review'], ...migrate, 'grant add_review');
+    for (const name of ['ann', 'bob']) {
+      await merge(name);
+      pull(name, 'main');
+    }
+    const models = ['Item', 'Coupon', 'Review', 'Tag'];
+    const next = await django('main', models, 'makemigrations --merge --noinput', ...migrate, 'show');
+    assert.equal(next, 'item.add_item review.add_review');
+
+    // Check that further merges do not change the IDs of Django's content types on `main`, because running application
+    // servers cache those IDs. At this point, the branch `bob` still has different IDs for the same content types and
+    // permissions.
+    const contentTypes = () => branches.run('main', 'TABLE django_content_type ORDER BY id');
+    const before = await contentTypes();
+    pull('main', 'bob');
+    await django('bob', models, 'migrate', 'grant add_coupon', 'grant add_tag');
+    await merge('main', { into: 'bob' });
+    await django('bob', models, 'migrate --check', 'grant view_review');
+    await merge('bob');
+    assert.equal(await contentTypes(), before, 'the IDs that running servers have cached stay');
+    const granted = await django('main', [...models, 'Last'], 'migrate --check', ...migrate, 'show');
+    assert.equal(granted, 'coupon.add_coupon item.add_item review.add_review review.view_review tag.add_tag');
+    const twice = 'SELECT name FROM django_migrations GROUP BY app, name HAVING count(*) > 1';
+    assert.equal(await branches.run('main', twice), '');
+  });
+
+  test('Knex migrations from two branches merge, and later ones run after a merge is undone', async () => {
+    const latest = (branch: string, ...names: string[]) => withKnex(branch, names, (migrator) => migrator.latest());
+    await latest('main', 'first');
+    for (const name of ['cy', 'di']) {
+      await branches.create(name);
+      await latest(name, 'first', 'shared', name);
+    }
+    for (const name of ['cy', 'di']) await merge(name);
+    const all = ['first', 'shared', 'cy', 'di'];
+    assert.deepEqual(await latest('main', ...all), [3, []]);
+    await merge('di', { undo: true });
+    assert.deepEqual(await latest('main', 'first', 'shared', 'cy'), [2, []]);
+    await merge('di');
+    assert.deepEqual(await latest('main', ...all, 'next'), [4, ['next']]);
+    const rollback = () => withKnex('main', [...all, 'next'], (migrator) => migrator.rollback());
+    assert.deepEqual(
+      [await rollback(), await rollback()],
+      [
+        [4, ['next']],
+        [3, ['di']],
+      ],
+    );
+  });
 });
