@@ -16,6 +16,7 @@ const LIMITS = {
   CHUNK: 25_000,
   SORTED: 500_000,
   CONFLICT: 100_000,
+  CHECKED: 25_000,
 };
 if (!isSlowRun) {
   for (const [name, count] of Object.entries(LIMITS))
@@ -120,16 +121,17 @@ test('a merge applies more changes than any buffer holds, with and without a key
   await assertSame('prices', 'log', 'seats');
 });
 
-test('a large merge finds the rows that would lack a parent, in any batch', async () => {
+test('a large merge finds the rows that would lack a parent, in any batch', scaled(), async () => {
+  const half = 30_000 / SHRINK;
   await prepare({
     base: `CREATE TABLE parents (id int PRIMARY KEY); CREATE TABLE keyless (parent int REFERENCES parents);
       CREATE TABLE children (id int PRIMARY KEY, parent int REFERENCES parents);
       CREATE INDEX ON children (parent); CREATE INDEX ON keyless (parent);
-      INSERT INTO parents SELECT generate_series(1, 60000)`,
-    theirs: `DELETE FROM parents WHERE id > 30000;
-      INSERT INTO children SELECT i, i FROM generate_series(1, 30000) AS i;
-      INSERT INTO keyless SELECT generate_series(1, 30000)`,
-    ours: 'DELETE FROM parents WHERE id IN (1, 29999); INSERT INTO children VALUES (-1, 59999)',
+      INSERT INTO parents SELECT generate_series(1, ${2 * half})`,
+    theirs: `DELETE FROM parents WHERE id > ${half};
+      INSERT INTO children SELECT i, i FROM generate_series(1, ${half}) AS i;
+      INSERT INTO keyless SELECT generate_series(1, ${half})`,
+    ours: `DELETE FROM parents WHERE id IN (1, ${half - 1}); INSERT INTO children VALUES (-1, ${2 * half - 1})`,
   });
   const { conflicts } = await merge();
   assert.deepEqual(
@@ -137,22 +139,23 @@ test('a large merge finds the rows that would lack a parent, in any batch', asyn
       .map(({ table, message }) => `${table} ${/= \((\d+)\): (\w+ \w+)/.exec(message!)!.slice(1).join(' ')}`)
       .sort(),
     [
-      ...['children 1 first insert', 'children 29999 first insert', 'children 59999 the merge'],
-      ...['keyless 1 first insert', 'keyless 29999 first insert'],
+      ...['children 1 first insert', `children ${half - 1} first insert`, `children ${2 * half - 1} the merge`],
+      ...['keyless 1 first insert', `keyless ${half - 1} first insert`],
     ],
   );
 });
 
-test('a condition can select more than 500,000 rows, in either state of the table', async () => {
+test('a condition can select more rows than any buffer holds, in either state of the table', scaled(), async () => {
+  const last = 500_100 / SHRINK;
   await prepare({
-    base: 'CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t SELECT i, 0 FROM generate_series(1, 500100) AS i',
-    theirs: `UPDATE t SET n = 1 WHERE id IN (1, 20, 500100); DELETE FROM t WHERE id IN (2, 21, 500099);
+    base: `CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t SELECT i, 0 FROM generate_series(1, ${last}) AS i`,
+    theirs: `UPDATE t SET n = 1 WHERE id IN (1, 20, ${last}); DELETE FROM t WHERE id IN (2, 21, ${last - 1});
       INSERT INTO t VALUES (-1, 1), (600000, 1)`,
     ours: 'SELECT',
   });
   const { conflicts, tables } = await merge({ pick: [{ table: 't', where: 'id > 10' }] });
   assert.deepEqual([conflicts, tables.map(({ deleted }) => deleted)], [[], [2]]);
-  assert.deepEqual(await run('ours', 'SELECT id FROM t WHERE n = 1 ORDER BY id'), [[20], [500_100], [600_000]]);
+  assert.deepEqual(await run('ours', 'SELECT id FROM t WHERE n = 1 ORDER BY id'), [[20], [last], [600_000]]);
 });
 
 test('the search for conflicts stops at its limit, and preferring a side resolves all of them', scaled(), async () => {

@@ -4,6 +4,7 @@
  */
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
+import { tunable } from '../../base/process/tunable.ts';
 import { pick, type Query, read, sql } from '../../postgres/catalog/query.ts';
 import {
   allForeignKeys,
@@ -94,7 +95,7 @@ interface CheckedRows {
  * The number of rows whose foreign keys one query checks. It is large because each query scans the whole table if the
  * referencing column has no index.
  */
-const BATCH_ROWS = 25_000;
+const BATCH_ROWS = tunable('MERGE_CHECKED_COUNT', 25_000);
 const SHOWN = 100;
 /**
  * SQL condition that matches the rows that this transaction wrote. It also matches the rows of transactions that got

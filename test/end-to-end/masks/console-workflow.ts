@@ -33,7 +33,10 @@ const SCHEMA = `
 const MIGRATION = 'ALTER TABLE users ADD phone text';
 const STEP_TIMEOUT_MS = 300_000;
 
-/** Where the workflow ends. With `every page`, a last test visits all pages as both users. */
+/**
+ * Where the workflow ends. With `every page`, a last test visits all pages as both users. `first request` omits the
+ * checks of accessibility.
+ */
 type Extent = 'first request' | 'all steps' | 'every page';
 
 /** The source has `tableCount` tables. */
@@ -83,6 +86,9 @@ export function describeWorkflow(tableCount: number, extent: Extent, options: Te
     const sql = async (branch: string, text: string) => platform.psql(text, await cli('connection-string', branch));
     const names = async () =>
       (JSON.parse(await cli('branches', 'list', '-o', 'json')) as Branch[]).map(({ name }) => name);
+    const audit = async (name: string): Promise<void> => {
+      if (extent !== 'first request') await assertReadable(admin, name);
+    };
     const rulesPath = () => join(directory, 'masks.yaml');
 
     /** Each step needs the earlier ones, so it would only wait for its timeout after one of them has failed. */
@@ -115,7 +121,7 @@ export function describeWorkflow(tableCount: number, extent: Extent, options: Te
       await press('Follow');
       await follow('Mask prod');
       await shows('strata masks suggest prod --file masks.yaml --project prod');
-      await assertReadable(admin, 'Rules start');
+      await audit('Rules start');
     });
 
     step('the admin reviews the draft column by column, with previews, and a reload keeps it', async () => {
@@ -123,7 +129,7 @@ export function describeWorkflow(tableCount: number, extent: Extent, options: Te
       await shows(/\d+ rules? to review/);
       const preview = admin.getByRole('region', { name: 'Preview' });
       await preview.getByRole('cell').first().waitFor();
-      await assertReadable(admin, 'Rules review');
+      await audit('Rules review');
       const markedCount = Number(/\d+/.exec(await admin.getByText(/\d+ rules? to review/).innerText())![0]);
       await press('Accept and continue');
       for (let count = 1; count < markedCount; count++) await admin.keyboard.press('Enter');
@@ -160,7 +166,7 @@ export function describeWorkflow(tableCount: number, extent: Extent, options: Te
       await shows('The check found 1 problem');
       await press('Show email');
       await admin.getByRole('heading', { name: 'public.users.email' }).waitFor();
-      await assertReadable(admin, 'Rules check');
+      await audit('Rules check');
       await pick(admin.getByRole('combobox', { name: 'Rule' }), 'email');
       const [download] = await Promise.all([admin.waitForEvent('download'), press('Download masks.yaml')]);
       await download.saveAs(rulesPath());
@@ -175,7 +181,7 @@ export function describeWorkflow(tableCount: number, extent: Extent, options: Te
       await shows('strata branches create safe --parent prod --masked masks.yaml --refresh-every 1h');
       await press('Create masked branch');
       await shows('mask copy of safe: running (copy)');
-      await assertReadable(admin, 'Rules copying');
+      await audit('Rules copying');
       await press('Cancel job');
       await shows('mask copy of safe: cancelling');
       rmSync(pauseFile);
@@ -186,7 +192,7 @@ export function describeWorkflow(tableCount: number, extent: Extent, options: Te
       await press('Create masked branch');
       await shows('Created safe.');
       assert.deepEqual(await admin.evaluate("Object.keys(localStorage).filter((key) => key.includes('rules'))"), []);
-      await assertReadable(admin, 'Rules done');
+      await audit('Rules done');
       const query = `SELECT count(*), min(city), bool_or(users::text ~ '${MARKER}') FROM users`;
       assert.equal(await sql('safe', query), '60|Oslo|f');
     });
@@ -218,7 +224,7 @@ export function describeWorkflow(tableCount: number, extent: Extent, options: Te
     step('the admin finds the request on the overview, rehearses it and approves it', async () => {
       await goTo('Overview');
       await admin.getByRole('link', { name: 'Review #1 Add phones' }).waitFor();
-      await assertReadable(admin, 'Overview with a task');
+      await audit('Overview with a task');
       await follow('Review #1 Add phones');
       await press('Rehearse');
       await shows('The rehearsal passed.');
@@ -262,7 +268,7 @@ export function describeWorkflow(tableCount: number, extent: Extent, options: Te
       await press('Refresh safe…');
       await press('Refresh safe');
       await shows('public.users.city: from constant to keep');
-      await assertReadable(admin, 'Rules unmasking');
+      await audit('Rules unmasking');
       assert.equal(await sql('safe', 'SELECT count(DISTINCT city) FROM users'), '1');
       if (extent === 'all steps') return press('Cancel');
       await activate(admin.getByLabel('from constant to keep'), 'Space');
@@ -298,7 +304,7 @@ export function describeWorkflow(tableCount: number, extent: Extent, options: Te
       await press('New branch');
       await activate(admin.getByRole('radio', { name: 'Schema and rows' }), 'ArrowDown');
       await type('Name', 'bare');
-      await assertReadable(admin, 'New branch');
+      await audit('New branch');
       await press('Create schema-only branch');
       await admin.getByRole('region', { name: 'Branch bare' }).waitFor();
       await goTo('Snapshots');
@@ -314,7 +320,7 @@ export function describeWorkflow(tableCount: number, extent: Extent, options: Te
       await press('Restore… v1');
       await press('Restore');
       await admin.getByRole('dialog').waitFor({ state: 'detached' });
-      await assertReadable(admin, 'Snapshots restored');
+      await audit('Snapshots restored');
       await press('Replace bare… with v1-restored');
       await press('Replace');
       await admin.getByRole('dialog').waitFor({ state: 'detached' });

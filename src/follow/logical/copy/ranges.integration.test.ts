@@ -4,7 +4,7 @@ import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { zstdDecompressSync } from 'node:zlib';
-import { slow, slowIf } from '../../../../test/extent.ts';
+import { rounds, scaled, slow, slowIf } from '../../../../test/extent.ts';
 import { EnginePair, type FollowedDatabase } from '../../../../test/harness/follow/engine-pair.ts';
 import { GATE, stopAtGate } from '../../../../test/harness/follow/gate.ts';
 import { seededRandom } from '../../../sharding/plan/random-statements.test-data.ts';
@@ -221,14 +221,14 @@ test('every commit of the branch is one moment of the source, also with tables t
   assert.deepEqual([await followed.inTarget(unchanged), followed.log, followed.errors], [versions, [], []]);
 });
 
-test(`only the changed pages of a large table without a key are read again (seed ${SEED})`, async () => {
+test(`only the changed pages of a large table without a key are read again (seed ${SEED})`, scaled(), async () => {
   const random = seededRandom(SEED);
   await using followed = await pair.database('blocks', large('t', 'n int, b bool, v text', `i / 3, true, E'a\\n'`));
   followed.start();
   await followed.settle();
   const [client, late] = [await followed.connectSource(), await followed.connectSource()];
   const sum = 'SELECT count(*), sum(hashtext(t::text)) FROM t';
-  for (let round = 0; round < 5; round++) {
+  for (let round = 0; round < rounds(2, 5); round++) {
     const [a, b] = [1 + random(ROWS / 6), ROWS / 6 + 1 + random(ROWS / 6)];
     await client.query(`INSERT INTO t VALUES (${a}, true, E'a\\n'), (-1, false, NULL), (-1, false, NULL)`);
     await followed.settle();
