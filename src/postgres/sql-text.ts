@@ -11,11 +11,6 @@ export function quoteName(...names: readonly string[]): string {
   return names.map((name) => escapeIdentifier(name)).join('.');
 }
 
-/** Removes identifier quotes: `shop."Order"` becomes `shop.Order`. */
-export function unquoted(name: string): string {
-  return name.replaceAll(/"((?:[^"]|"")+)"/g, (_, inner: string) => inner.replaceAll('""', '"'));
-}
-
 /**
  * Returns a table reference that excludes the rows of inheriting tables (`ONLY`). A partitioned table has no rows of
  * its own, so its reference includes its partitions.

@@ -8,7 +8,8 @@ import { IS_USERS, readCells, readNamed, type Table } from '../../merge/core/tab
 import { boundedText } from '../../merge/core/wide-rows.ts';
 import { pick } from '../../postgres/catalog/query.ts';
 import { COLUMN, columns, readRelation, RELATION } from '../../postgres/catalog/relations.ts';
-import { ownRows, quoteName, unquoted } from '../../postgres/sql-text.ts';
+import { ownRows, quoteName } from '../../postgres/sql-text.ts';
+import { unquoted } from '../../postgres/catalog/unquoted.ts';
 import { type KeyColumn, keyedFiles } from './keyed-files.ts';
 import { rejectionOf, withPastSession } from './past-session.ts';
 import { parseRowKey } from './row-key.ts';

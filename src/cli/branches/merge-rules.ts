@@ -5,7 +5,7 @@
 import { relative, resolve } from 'node:path';
 import { COLUMN_RULES, MERGE_RULES, type MergeRule } from '../../api/row-comparison.ts';
 import { CliError } from '../../base/cli-error.ts';
-import { unquoted } from '../../postgres/sql-text.ts';
+import { unquoted } from '../../postgres/catalog/unquoted.ts';
 import { findUpwards } from '../client/find-upwards.ts';
 import { readTextFile } from '../client/text-file.ts';
 

@@ -10,7 +10,7 @@ import type {
 } from '../../api/v2/history/commits.ts';
 import { StrataError } from '../../base/errors.ts';
 import { readTime } from '../../base/time-parser.ts';
-import { unquoted } from '../../postgres/sql-text.ts';
+import { unquoted } from '../../postgres/catalog/unquoted.ts';
 import { formatTimestampUs } from '../core/timestamps.ts';
 import { compareObjects } from '../diff/branch-objects.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';

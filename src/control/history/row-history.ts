@@ -11,7 +11,7 @@ import { ShownValues } from '../../api/merge/long-values.ts';
 import type { RowHistory, RowHistoryQuery, RowVersion } from '../../api/v2/history/commits.ts';
 import { StrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
-import { unquoted } from '../../postgres/sql-text.ts';
+import { unquoted } from '../../postgres/catalog/unquoted.ts';
 import type { DiffParts } from '../diff/branch-rows.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { commitAnswer, newestFirst } from './commit-answers.ts';

@@ -4,7 +4,7 @@
  */
 import type { RowMerge } from '../../api/row-comparison.ts';
 import type { MergeOptions } from '../../api/v2/merges.ts';
-import { unquoted } from '../../postgres/sql-text.ts';
+import { unquoted } from '../../postgres/catalog/unquoted.ts';
 
 /**
  * Combines a merge request's own conflict resolution rules with its default rules. A request's rule replaces a default

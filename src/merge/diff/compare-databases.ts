@@ -9,7 +9,8 @@ import {
 } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
 import { RELATION } from '../../postgres/catalog/relations.ts';
-import { quoteName, unquoted } from '../../postgres/sql-text.ts';
+import { quoteName } from '../../postgres/sql-text.ts';
+import { unquoted } from '../../postgres/catalog/unquoted.ts';
 import { compareDividedRows } from './compare-rows.ts';
 import { changedSequences, fallingSequences } from './compare-sequences.ts';
 import { compareLargeObjects, findLargeObjects, type LargeObjectComparison } from './large-objects.ts';

@@ -3,7 +3,7 @@
  */
 import type { MergeRule } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
-import { unquoted } from '../../postgres/sql-text.ts';
+import { unquoted } from '../../postgres/catalog/unquoted.ts';
 import type { Table } from '../core/tables.ts';
 
 type Rules = ReadonlyMap<string, MergeRule>;

@@ -16,7 +16,7 @@
  */
 import type { Client } from 'pg';
 import type { RowComparison } from '../../api/row-comparison.ts';
-import { unquoted } from '../../postgres/sql-text.ts';
+import { unquoted } from '../../postgres/catalog/unquoted.ts';
 import { clearScope, type ObjectAddress, SCOPED_CATALOGS, setScope } from '../core/scope.ts';
 import { type Correspondence, idInBase, idInSide } from '../diff/counterparts.ts';
 import { findChangedObjects } from './changed-objects.ts';

@@ -3,7 +3,7 @@
  * must restrict to one value in order to run on a single shard.
  */
 import type { FuncCall, Node, SelectStmt } from 'libpg-query';
-import { unquoted } from '../../postgres/sql-text.ts';
+import { unquoted } from '../../postgres/catalog/unquoted.ts';
 import { expressionSql } from '../deparse.ts';
 import { names, nodesOf } from '../parse.ts';
 import type { Policy, Relation, Routine } from '../schema/catalog.ts';
