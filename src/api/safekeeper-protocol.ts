@@ -27,6 +27,9 @@
  *     50  lease           both       u64 term, u64 time of the request; the safekeeper grants it by sending these back.
  *                                    Since 0.20.0, a request adds its host's time, u64 ms since 1970.
  *     51  release         c → s      u64 term; that term's primary has given up its lease. 50 and 51 need version 5.
+ *     52  load            c → s      JSON LoadRequest: an append whose WAL the safekeeper reads from a compute's
+ *                                    pg_wal. Only over the Unix socket, and one at a time.
+ *     53  load-reply      s → c      JSON LoadReply; follows the append-replies for that WAL
  *      9  create          c → s      JSON CreateRequest; only after a greeting-reply that reports an absent log.
  *                                    The response is another greeting-reply.
  *         history, configuration: see log-fields.ts
@@ -54,6 +57,7 @@ import type { Configuration } from '../consensus/configuration.ts';
 import type { LeaseRequest } from '../consensus/lease.ts';
 import type { AcceptorMessage, Append, ProposerMessage, VoteRequest } from '../consensus/messages.ts';
 import { type Lsn, readLsn, writeLsn } from '../postgres/lsn.ts';
+import type { PgWalProgress, PgWalRange } from '../postgres/wal/pg-wal.ts';
 import {
   decodeConfiguration,
   decodeHistory,
@@ -93,6 +97,8 @@ export const FRAME = {
   response: 41,
   lease: 50,
   release: 51,
+  load: 52,
+  loadReply: 53,
 } as const;
 
 /** The largest frame that a safekeeper accepts. */
@@ -165,6 +171,14 @@ export interface CreateRequest {
 export interface GiveRequest extends CreateRequest {
   readonly timeline: Greeting;
 }
+
+export interface LoadRequest extends PgWalRange {
+  readonly term: number;
+  readonly commitLsn: Lsn;
+}
+
+/** `error` means that nothing was read. */
+export type LoadReply = PgWalProgress | { readonly error: ErrorBody };
 
 export interface ReadRequest {
   readonly tenantId: string;

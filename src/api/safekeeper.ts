@@ -624,7 +624,7 @@ async function* streamFrames(
   }
 }
 
-function toError(body: ErrorBody): StrataError {
+export function toError(body: ErrorBody): StrataError {
   const code: ErrorCode = Object.hasOwn(errorTable, body.code) ? (body.code as ErrorCode) : 'internal';
   return new StrataError(code, body.message);
 }

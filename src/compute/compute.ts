@@ -176,10 +176,10 @@ export class Compute extends BaseCompute {
         proposer: proposer ?? (async (closing) => electLate(options, await timeline, instanceDir, closing)),
         delayMs: proposer === undefined ? DEFERRED_ELECTION_MS : waitMs,
         log,
-        processor: environment.ownWal === undefined ? environment.processors : undefined,
+        processor: environment.processors,
         uploadIntervalMs: environment.uploadIntervalMs,
-        isUnhurried: environment.ownWal !== undefined,
-        ...(options.isFollowed === undefined ? {} : { isFollowed: options.isFollowed }),
+        isOwnWal: environment.ownWal !== undefined,
+        isFollowed: options.isFollowed,
       });
       const compute = (created = new Compute(options, instance, wal));
       await environment.heldUnlogged.discard(spec.timelineId);
@@ -278,7 +278,7 @@ export class Compute extends BaseCompute {
       const signal = AbortSignal.any([expiry, stopping ?? expiry]);
       const flushLsn = await this.#flushLsn(signal);
       const proposer = await within(HEAD_STALL_MS, this.#wal.open(), limit.step);
-      if (flushLsn > proposer.endLsn) this.#wal.hurry();
+      this.#wal.hurry(flushLsn);
       await proposer.waitTaken(flushLsn, signal);
       return this.commitLsn;
     });
@@ -433,7 +433,8 @@ export class Compute extends BaseCompute {
     let movedAtMs = performance.now();
     const timer = setInterval(() => {
       const { commitLsn } = this;
-      if (commitLsn > seenLsn || commitLsn === this.#wal.proposer?.endLsn) movedAtMs = performance.now();
+      const isAllSent = commitLsn === this.#wal.proposer?.endLsn && this.#wal.transit.unsentMs === 0;
+      if (commitLsn > seenLsn || isAllSent) movedAtMs = performance.now();
       seenLsn = commitLsn;
       if (performance.now() - movedAtMs < stallMs) return;
       clearInterval(timer);

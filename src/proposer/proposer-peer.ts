@@ -22,6 +22,7 @@ import {
   decodeAcceptorMessage,
   decodeFeedback,
   decodeGreetingReply,
+  decodeJson,
   decodeLease,
   type CreateRequest,
   encodeAppendHead,
@@ -30,6 +31,8 @@ import {
   encodeProposerMessage,
   encodeRelease,
   FRAME,
+  type LoadReply,
+  type LoadRequest,
   type PageserverFeedback,
 } from '../api/safekeeper-protocol.ts';
 import type { AcceptorState } from '../consensus/acceptor.ts';
@@ -95,6 +98,8 @@ export interface ProposerPeerOptions {
   readonly perform: (actions: readonly ProposerAction[]) => void;
   /** Returns the address of a connected peer. */
   readonly addressOf: (peer: number) => SafekeeperAddress;
+  /** Called before an acknowledgement of records that the safekeeper has read itself, with their end. */
+  readonly onLoaded: (lsn: Lsn) => void;
   readonly onAcknowledged: () => void;
   readonly onLeaseGranted: (request: LeaseRequest) => void;
   /**
@@ -132,6 +137,7 @@ export class ProposerPeer {
   /** The end LSNs of the WAL appends that this safekeeper has not acknowledged yet. */
   #unacknowledged: Lsn[] = [];
   #roomWaiter: (() => void) | undefined;
+  #loadWaiter: ((reply: LoadReply | undefined) => void) | undefined;
   #heardAtMs = 0;
   /** The LSN up to which WAL had been sent to this safekeeper when the proposer's batching timer last fired. */
   #sentLsn: Lsn = 0;
@@ -224,6 +230,18 @@ export class ProposerPeer {
     } finally {
       client.close();
     }
+  }
+
+  /**
+   * Makes the safekeeper read WAL from a compute's files. The safekeeper must be streaming, and have acknowledged all
+   * WAL. Resolves to undefined if the connection is lost, in which case the safekeeper may have read some of it.
+   */
+  load(request: LoadRequest): Promise<LoadReply | undefined> {
+    return new Promise((resolve) => {
+      if (this.#connection === undefined) return resolve(undefined);
+      this.#loadWaiter = resolve;
+      this.#connection.write(encodeJson(FRAME.load, request));
+    });
   }
 
   askForLease(request: LeaseRequest): void {
@@ -363,6 +381,7 @@ export class ProposerPeer {
           this.#waitingForDrain = false;
           this.#recovery?.abort();
           this.#roomWaiter?.();
+          this.#loadWaiter?.(undefined);
           perform(state.lost(index));
           this.#scheduleReconnect();
         },
@@ -431,6 +450,10 @@ export class ProposerPeer {
       this.#options.onLeaseGranted(decodeLease(frame.payload));
       return;
     }
+    if (frame.type === FRAME.loadReply) {
+      this.#loadWaiter?.(decodeJson(frame.payload) as LoadReply);
+      return;
+    }
     if (frame.type === FRAME.feedback) {
       for (const feedback of decodeFeedback(frame.payload)) this.#options.onFeedback(feedback);
       return;
@@ -444,6 +467,10 @@ export class ProposerPeer {
     }
     while (this.#unacknowledged.length > 0 && this.#unacknowledged[0]! <= message.writeLsn)
       this.#unacknowledged.shift();
+    if (state.phase === 'established' && message.term === state.term) {
+      if (message.flushLsn > this.#options.buffer().endLsn) this.#options.onLoaded(message.flushLsn);
+      if (message.flushLsn > state.peer(index).sendLsn) state.sent(index, message.flushLsn);
+    }
     perform(state.receive(index, message));
     this.#reconnectDelayMs = RECONNECT_MIN_MS;
     this.#roomWaiter?.();

@@ -6,20 +6,26 @@
  * stops reading from Postgres. A bounded tail of committed WAL is also retained, for safekeepers that lag slightly. A
  * safekeeper that lags further, or returns after an outage, is caught up from another safekeeper's disk while commits
  * continue.
+ *
+ * WAL that is in a compute's files need not pass through this process (`appendFromPgWal`). A single safekeeper on this
+ * host reads it itself, and its acknowledgements then move the end of the log. Several safekeepers never do that,
+ * because a compute could show them different bytes.
  */
 import assert from 'node:assert/strict';
 import { EventEmitter } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { Logger } from '../base/log.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
-import { timeLimitSignal } from '../base/time-limit.ts';
+import { timeLimitSignal, unlessAborted } from '../base/time-limit.ts';
 import type { Token } from '../base/trust/credentials.ts';
-import type { SafekeeperAddress, TimelineIdentity } from '../api/safekeeper.ts';
+import { type SafekeeperAddress, type TimelineIdentity, toError } from '../api/safekeeper.ts';
 import { fixedSafekeepers, type SafekeeperDirectory } from '../api/safekeeper-set.ts';
 import type { TermHistory } from '../consensus/messages.ts';
 import { ProposerState, type ProposerAction } from '../consensus/proposer.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
+import { toPgVersion } from '../postgres/version.ts';
 import { WalBoundaryTracker } from '../postgres/wal/boundary-tracker.ts';
+import { type PgWalProgress, type PgWalRange, readPgWal } from '../postgres/wal/pg-wal.ts';
 import { EagerPeers } from './eager-peers.ts';
 import type { BackpressureLimits } from '../api/settings/backpressure-limits.ts';
 import { allowedRate, lagOf } from './backpressure.ts';
@@ -75,7 +81,7 @@ export interface ProposerEvents {
   commit: [lsn: Lsn];
   /**
    * Emitted when a safekeeper acknowledges WAL. A quorum of safekeepers has written all WAL before `lsn`. Unlike the
-   * commit LSN, `lsn` may lie inside a record.
+   * commit LSN, `lsn` may lie inside a record. Of WAL from `appendFromPgWal`, they have only the complete records.
    */
   taken: [lsn: Lsn];
   /**
@@ -116,6 +122,7 @@ const STALL_MS = 10_000;
 const CLOSE_TIMEOUT_MS = 1_000;
 const EQUAL_CHECK_MS = 20;
 const TAKEN_CHECK_MS = 2;
+const LOADER_CHECK_MS = 10;
 
 /**
  * Wins an election among the reachable safekeepers. When this resolves, the log ends at `startLsn` and is committed up
@@ -183,6 +190,12 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   #full = false;
   /** The highest LSN up to which a quorum has ever acknowledged the WAL. */
   #takenLsn: Lsn = 0;
+  /** `appendFromPgWal` has committed all records that end at or before this LSN. */
+  #readLsn: Lsn = 0;
+  /** The last record that `appendFromPgWal` has read. The next record must link to it. */
+  #lastRead: { readonly startLsn: Lsn; readonly endLsn: Lsn } | undefined;
+  /** Resolves when the last call of `appendFromPgWal` can no longer change the log. */
+  #pgWalDone: Promise<unknown> = Promise.resolve();
   #feedback: { readonly ingestedLsn: Lsn; readonly remoteLsn: Lsn } | undefined;
   #retryCount = 0;
   #pauseTimer: NodeJS.Timeout | undefined;
@@ -305,6 +318,68 @@ export class Proposer extends EventEmitter<ProposerEvents> {
   }
 
   /**
+   * Appends the next complete records from a compute's `pg_wal`, and resolves when they are committed. It reads a few
+   * megabytes, and nothing beyond `untilLsn`. The log must end with a complete record. After the signal has aborted,
+   * records may still be appended, so only this method may continue the log.
+   */
+  appendFromPgWal(instanceDir: string, untilLsn: Lsn, signal: AbortSignal): Promise<PgWalProgress> {
+    const appending = this.#pgWalDone.then(async () => {
+      signal.throwIfAborted();
+      const progress = (await this.#load(instanceDir, untilLsn)) ?? (await this.#appendRead(instanceDir, untilLsn));
+      await this.waitCommitted(this.endLsn);
+      for (const peer of this.#peers) peer.sendCommitLsn();
+      const { readLsn, lastRecordStart } = progress;
+      if (lastRecordStart !== undefined) this.#lastRead = { startLsn: lastRecordStart, endLsn: this.endLsn };
+      this.#readLsn = Math.max(this.#readLsn, readLsn);
+      this.emit('taken', readLsn);
+      return progress;
+    });
+    this.#pgWalDone = appending.catch(() => {});
+    return unlessAborted(appending, signal);
+  }
+
+  /** Makes a single safekeeper on this host read the WAL. Resolves to undefined if there is no such safekeeper. */
+  async #load(instanceDir: string, untilLsn: Lsn): Promise<PgWalProgress | undefined> {
+    // If a reply is lost, the end of the log is unknown until that safekeeper has joined again.
+    for (let asked: ProposerPeer | undefined; ; await sleep(LOADER_CHECK_MS)) {
+      if (this.fenced) throw this.#fencedError();
+      if (this.#closing !== undefined) throw closedError();
+      const peer = asked ?? this.#loader;
+      if (peer === undefined) return undefined;
+      const { state, isGone, ackedLsn } = this.#state.peer(peer.index);
+      if (!isGone && (state !== 'streaming' || ackedLsn < this.endLsn)) continue;
+      asked = this.#loader === peer ? peer : undefined;
+      const { term, commitLsn } = this;
+      const reply = await asked?.load({ ...this.#pgWalRange(instanceDir, untilLsn), term, commitLsn });
+      if (reply === undefined) continue;
+      if (!('error' in reply)) return reply;
+      throw toError(reply.error);
+    }
+  }
+
+  get #loader(): ProposerPeer | undefined {
+    const peer = this.#peers[this.#active[0]!]!;
+    return this.#active.length === 1 && peer.address?.socketPath !== undefined ? peer : undefined;
+  }
+
+  async #appendRead(instanceDir: string, untilLsn: Lsn): Promise<PgWalProgress> {
+    const range = this.#pgWalRange(instanceDir, untilLsn);
+    using read = await readPgWal(range, toPgVersion(this.#options.timeline.pgVersion));
+    let lsn = range.fromLsn;
+    for (const bytes of read.chunks) {
+      this.append(lsn, bytes);
+      lsn += bytes.length;
+    }
+    await this.waitCommitted(lsn);
+    return read.progress;
+  }
+
+  #pgWalRange(instanceDir: string, untilLsn: Lsn): PgWalRange {
+    const prevLsn = this.#lastRead?.endLsn === this.endLsn ? this.#lastRead.startLsn : undefined;
+    return { instanceDir, fromLsn: this.endLsn, prevLsn, untilLsn };
+  }
+
+  /**
    * Resolves when all WAL before `lsn` is committed. Rejects if the proposer is fenced or closed, or if the signal
    * aborts.
    */
@@ -337,7 +412,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
    * `lsn` are then committed.
    */
   async waitTaken(lsn: Lsn, signal: AbortSignal): Promise<void> {
-    while (this.#state.quorumWrittenLsn < lsn) {
+    while (Math.max(this.#state.quorumWrittenLsn, this.#readLsn) < lsn) {
       if (this.fenced) throw this.#fencedError();
       if (this.#closing !== undefined) throw closedError();
       await sleep(TAKEN_CHECK_MS, undefined, { signal });
@@ -410,8 +485,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
         case 'leading': {
           const startLsn = formatLsn(action.startLsn);
           this.#options.log?.info({ term: action.term, startLsn }, 'election won');
-          this.#buffer = new WalBuffer(action.startLsn);
-          this.#boundaries = new WalBoundaryTracker(action.startLsn);
+          this.#continueAt(action.startLsn);
           break;
         }
         case 'retry':
@@ -445,6 +519,12 @@ export class Proposer extends EventEmitter<ProposerEvents> {
     if (this.#state.hasLostCommits) this.#failElection(lostCommitsError(this.#options.timeline));
   }
 
+  /** Empties the buffer. `lsn` is the end of a record, and a safekeeper has all WAL before it. */
+  #continueAt(lsn: Lsn): void {
+    this.#buffer = new WalBuffer(lsn);
+    this.#boundaries = new WalBoundaryTracker(lsn);
+  }
+
   #electAgain(): void {
     // Reconnect to the safekeepers before running another election. The proposer that outbid this one may be the leader
     // by now, and a safekeeper reports whether it has a leader only in its reply to a new connection's greeting.
@@ -471,6 +551,7 @@ export class Proposer extends EventEmitter<ProposerEvents> {
       mayBegin: () => this.#mayBegin(index),
       perform: (actions) => this.#perform(actions),
       addressOf: (peer) => this.#peers[peer]!.address!,
+      onLoaded: (lsn) => this.#continueAt(lsn),
       onAcknowledged: () => this.#acknowledged(),
       onLeaseGranted: (request) => this.#lease?.granted(this.#state.peer(index).nodeId, request),
       revokedTerm: this.#options.lease?.revokedTerm,

@@ -18,6 +18,7 @@
  * always uses a new connection.
  */
 import assert from 'node:assert/strict';
+import { SpareBuffers } from '../base/spare-buffers.ts';
 import type { Lsn } from '../postgres/lsn.ts';
 
 const BLOCK_BYTES = 256 * 1024;
@@ -27,11 +28,7 @@ export class WalBuffer {
    * The memory blocks that hold the buffered WAL, each of `BLOCK_BYTES` bytes. The first block begins at `#baseLsn`.
    */
   #blocks: Buffer[] = [];
-  /**
-   * Memory blocks whose WAL has been dropped from the buffer, and that are available for reuse. Bulk WAL arrives in
-   * bursts that fill the whole buffer, so all blocks are kept, but only until the next full garbage collection.
-   */
-  #spare = new WeakRef<Buffer[]>([]);
+  readonly #spare = new SpareBuffers(BLOCK_BYTES);
   #baseLsn: Lsn;
   #startLsn: Lsn;
   #endLsn: Lsn;
@@ -56,8 +53,7 @@ export class WalBuffer {
     while (from < bytes.length) {
       const filled = this.#endLsn - this.#baseLsn;
       const index = Math.floor(filled / BLOCK_BYTES);
-      if (index === this.#blocks.length)
-        this.#blocks.push(this.#spare.deref()?.pop() ?? Buffer.allocUnsafeSlow(BLOCK_BYTES));
+      if (index === this.#blocks.length) this.#blocks.push(this.#spare.take());
       const copied = bytes.copy(this.#blocks[index]!, filled % BLOCK_BYTES, from);
       from += copied;
       this.#endLsn += copied;
@@ -87,7 +83,7 @@ export class WalBuffer {
     const count = Math.floor((lsn - this.#baseLsn) / BLOCK_BYTES);
     if (count === 0) return;
     const unusedCount = Math.min(count, Math.max(0, Math.floor((unusedLsn - this.#baseLsn) / BLOCK_BYTES)));
-    this.#spare = new WeakRef([...(this.#spare.deref() ?? []), ...this.#blocks.slice(0, unusedCount)]);
+    for (const block of this.#blocks.slice(0, unusedCount)) this.#spare.give(block);
     this.#blocks = this.#blocks.slice(count);
     this.#baseLsn += count * BLOCK_BYTES;
   }

@@ -129,15 +129,15 @@ export async function runSafekeeper(config: SafekeeperConfig): Promise<Safekeepe
     timelines.watch(() => epoch?.changed());
     if (batches !== undefined && epoch?.isStoreBehind === true) await offloadAllAgain(timelines, log);
     const sockets = new Set<Socket>();
-    const accept = (socket: Socket): void => {
+    const accept = (socket: Socket, isLocal = false): void => {
       sockets.add(socket);
       socket.once('close', () => sockets.delete(socket));
-      serveConnection(socket, { nodeId, identity, supervisor, timelines, readerTimeoutMs });
+      serveConnection(socket, { nodeId, isLocal, identity, supervisor, timelines, readerTimeoutMs });
     };
     // Destroy a socket whose TLS handshake completes after the server has stopped listening.
     const server = createRoleServer(identity, (socket) => (server.listening ? accept(socket) : socket.destroy()));
     await listen(server, host, config.port);
-    const local = config.socketPath === undefined ? undefined : createServer(accept);
+    const local = config.socketPath === undefined ? undefined : createServer((socket) => accept(socket, true));
     if (local !== undefined) await listenUnix(local, config.socketPath!);
     const address = server.address();
     const port = typeof address === 'object' && address !== null ? address.port : config.port;

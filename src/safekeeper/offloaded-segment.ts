@@ -19,7 +19,7 @@
  * is deleted some time after that object exists.
  */
 import { promisify } from 'node:util';
-import { zstdCompress, zstdDecompress, constants } from 'node:zlib';
+import { constants, createZstdCompress, zstdDecompress } from 'node:zlib';
 import { crc32c } from '../base/crc32c.ts';
 import type { TimelineIdentity } from '../api/safekeeper.ts';
 import type { TermHistory } from '../consensus/messages.ts';
@@ -51,12 +51,17 @@ const MAGIC = Buffer.from('STRATAWL');
 const VERSION = 1;
 const FIXED_BYTES = 20;
 const CRC_BYTES = 4;
-/** Process the WAL in large chunks, because each chunk costs a round trip to the thread pool. */
-const ZSTD_OPTIONS = { chunkSize: 1024 * 1024, params: { [constants.ZSTD_c_compressionLevel]: 1 } };
+/**
+ * Process the WAL in large chunks, because each chunk costs a round trip to the thread pool. WAL repeats itself only
+ * over short distances, so a window and a hash table that fit into the CPU's cache compress as well, in half the time.
+ */
+const ZSTD_OPTIONS = {
+  chunkSize: 1024 * 1024,
+  params: { [constants.ZSTD_c_compressionLevel]: 1, [constants.ZSTD_c_windowLog]: 17, [constants.ZSTD_c_hashLog]: 12 },
+};
 /** The number of leading hex digits that all LSNs of one segment share. */
 const SEGMENT_DIGITS = 10;
 
-const compress = promisify(zstdCompress);
 const decompress = promisify(zstdDecompress);
 
 export const OFFLOADED_PREFIX = 'wal/';
@@ -89,13 +94,13 @@ export function parseOffloadedName(name: string): OffloadedName | undefined {
 
 export async function encodeOffloaded({ bytes, ...head }: OffloadedSegment): Promise<Buffer> {
   const payload = Buffer.from(JSON.stringify(head));
-  const packed = await compress(bytes, ZSTD_OPTIONS);
+  const packed = (await createZstdCompress(ZSTD_OPTIONS).end(bytes).toArray()) as Buffer[];
   const fixed = Buffer.alloc(FIXED_BYTES);
   MAGIC.copy(fixed);
   fixed.writeUInt32LE(VERSION, 8);
   fixed.writeUInt32LE(payload.length, 12);
   fixed.writeUInt32LE(bytes.length, 16);
-  const object = Buffer.concat([fixed, payload, packed, Buffer.alloc(CRC_BYTES)]);
+  const object = Buffer.concat([fixed, payload, ...packed, Buffer.alloc(CRC_BYTES)]);
   object.writeUInt32LE(crc32c(object, 0, object.length - CRC_BYTES), object.length - CRC_BYTES);
   return object;
 }

@@ -14,13 +14,14 @@
  * has taken over continues without waiting until it sees its predecessor's uploads again. A late turn therefore cannot
  * fill a disk, however fast WAL arrives.
  *
- * Every record is verified before upload (segment-check.ts). Only timelines with pending work are checked, so idle
- * timelines cost nothing. A failure is logged once and retried.
+ * Every record is verified before upload (segment-check.ts, `Timeline.sums`). Only timelines with pending work
+ * are checked, so idle timelines cost nothing. A failure is logged once and retried.
  */
 import type { OffloadLimits } from '../api/process-config.ts';
 import type { Logger } from '../base/log.ts';
 import { toStrataError } from '../base/errors.ts';
 import { tunable } from '../base/process/tunable.ts';
+import { SpareBuffers } from '../base/spare-buffers.ts';
 import { historyUpTo } from '../consensus/term-history.ts';
 import { formatLsn, type Lsn, segmentOffset, segmentStart, WAL_SEGMENT_SIZE } from '../postgres/lsn.ts';
 import { removalHorizon } from './retained-wal.ts';
@@ -60,6 +61,8 @@ const RETRY_MS = 10_000;
 const SMALL_BYTES = 1024 * 1024;
 const SPACING_MS = 30_000;
 const SPACING_MS_MAX = 3_600_000;
+
+const segments = new SpareBuffers(WAL_SEGMENT_SIZE);
 
 /** The offload state of a timeline that has WAL to upload. */
 interface Pending {
@@ -102,11 +105,6 @@ export class Offloader {
   /** The timelines of which a partial segment was offloaded. The first one is not put off, as it is often the last. */
   readonly #partlyOffloaded = new WeakSet<Timeline>();
   readonly #trimmedTo = new Map<string, Lsn>();
-  /**
-   * Segment-sized buffers, reused while there is WAL to offload. Allocating one per segment would trigger a full
-   * garbage collection each time.
-   */
-  #spareMemory: Buffer[] = [];
   readonly #closing = new AbortController();
   #timer: NodeJS.Timeout | undefined;
   #looking: Promise<void> | undefined;
@@ -184,7 +182,6 @@ export class Offloader {
       }
     };
     await Promise.all(Array.from({ length: CONCURRENCY }, work));
-    if (this.#pending.size === 0) this.#spareMemory = [];
     for (const timeline of this.#toTrim) {
       this.#toTrim.delete(timeline);
       if (this.#closing.signal.aborted) return;
@@ -276,12 +273,12 @@ export class Offloader {
     if (!isThere && !isOurTurn) return false;
     pending.isStandIn = !isThere && this.#turn(timeline) > 0;
     if (!isThere) {
-      const memory = this.#spareMemory.pop() ?? Buffer.allocUnsafeSlow(WAL_SEGMENT_SIZE);
+      const memory = segments.take();
       const bytes = await readSegment(timeline, fromLsn, endLsn, memory);
-      await pending.check.check(timeline, fromLsn, bytes);
+      if (!timeline.sums.matches(fromLsn, bytes)) await pending.check.check(timeline, fromLsn, bytes);
       const history = historyUpTo(timeline.history, endLsn - 1);
       await wal.put({ ...segment, history, bytes });
-      this.#spareMemory.push(memory);
+      segments.give(memory);
       if (timeline.isDeleted) await wal.removeBefore(identity, Infinity);
       const range = `${formatLsn(fromLsn)} to ${formatLsn(endLsn)}`;
       log.debug({ timelineId: identity.timelineId, range }, 'WAL offloaded');

@@ -345,6 +345,7 @@ class ReplicationConnection {
   async #stream(timeline: Timeline, cursor: WalCursor): Promise<boolean> {
     const silenceMs = (this.#context.readerTimeoutMs ?? READER_TIMEOUT_MS) / 3;
     const keepaliveMs = Math.min(KEEPALIVE_MS, silenceMs);
+    const memory = Buffer.allocUnsafeSlow(MAX_SEND_BYTES);
     let toldLsn = -1;
     let toldAtMs = 0;
     while (!this.#gone.signal.aborted) {
@@ -356,7 +357,7 @@ class ReplicationConnection {
         if (isReplyWanted(message)) toldLsn = -1;
       }
       const { lsn } = cursor;
-      const bytes = await cursor.read(MAX_SEND_BYTES);
+      const bytes = await cursor.read(memory);
       const { commitLsn } = timeline;
       if (bytes !== undefined) {
         const hasRoom = this.#socket.write(encodeMessage('d', walHead(lsn, commitLsn), bytes));

@@ -30,6 +30,8 @@ export interface Served {
   safekeeper: Safekeeper;
   endpoint: SafekeeperEndpoint & { readonly token: string };
   readonly dataDir: string;
+  /** Unlike the port, this address survives a restart. */
+  readonly socketPath: string;
   /** Starts the safekeeper again after it was closed. */
   start(): Promise<void>;
   restart(): Promise<void>;
@@ -44,6 +46,7 @@ export async function serve(context: TestContext, existing?: string): Promise<Se
       dataDir,
       host: '127.0.0.1',
       port: 0,
+      socketPath: served.socketPath,
       identity: await identityOf(SECRET, 'safekeeper'),
       log,
     });
@@ -51,6 +54,7 @@ export async function serve(context: TestContext, existing?: string): Promise<Se
   };
   const served = {
     dataDir,
+    socketPath: join(dataDir, 'socket'),
     start,
     restart: async () => {
       await served.safekeeper.close();

@@ -33,6 +33,7 @@ import {
   type CreateRequest,
   type GiveRequest,
   type Greeting,
+  type LoadRequest,
   type PageserverFeedback,
   MAX_FRAME_BYTES,
   type ReadRequest,
@@ -72,6 +73,8 @@ const PONG = encodeFrame(FRAME.pong);
 
 export interface ServerContext extends ReplicationContext {
   readonly nodeId: number;
+  /** True for a connection to the Unix socket, whose client has this process's own access to files. */
+  readonly isLocal: boolean;
 }
 
 /** Serves an accepted connection until it closes. The first bytes distinguish Strata's protocol from Postgres'. */
@@ -163,7 +166,7 @@ class Connection implements ProposerLink {
       else if (this.#busy) this.#frames.push(frame);
       else this.#handle(frame);
     }
-    if (this.#timeline !== undefined && this.#frames.length === 0) this.#beginAppend(this.#timeline);
+    if (this.#timeline !== undefined && this.#frames.length === 0 && !this.#busy) this.#beginAppend(this.#timeline);
     if (this.#frames.length > MAX_QUEUED_FRAMES || this.#isBeingVerified) this.#socket.pause();
   }
 
@@ -266,6 +269,7 @@ class Connection implements ProposerLink {
   #dispatch(frame: Frame): Promise<void> | undefined {
     const { type, payload } = frame;
     if (this.#timeline !== undefined) {
+      if (type === FRAME.load) return this.#load(this.#timeline, decodeJson(payload) as LoadRequest);
       this.#fromProposer(this.#timeline, frame);
       return undefined;
     }
@@ -305,6 +309,11 @@ class Connection implements ProposerLink {
       if (message === undefined) throw new StrataError('bad-request', `unexpected frame type ${type} from a proposer`);
       this.#take(timeline, message);
     }
+  }
+
+  async #load(timeline: Timeline, request: LoadRequest): Promise<void> {
+    if (!this.#context.isLocal) throw new StrataError('forbidden', 'WAL can be loaded only over the Unix socket');
+    this.#respond(encodeJson(FRAME.loadReply, await timeline.load(this, request)));
   }
 
   async #hello(payload: Buffer): Promise<void> {

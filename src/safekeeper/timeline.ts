@@ -12,14 +12,18 @@
 import { open, rm, stat } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Logger } from '../base/log.ts';
-import { StrataError } from '../base/errors.ts';
+import { StrataError, toStrataError } from '../base/errors.ts';
 import type { PageserverFeedback, SafekeeperTimelineStatus, TimelineIdentity } from '../api/safekeeper.ts';
+import type { LoadReply, LoadRequest } from '../api/safekeeper-protocol.ts';
 import { Acceptor, type AcceptorAction, type AcceptorState, type BoundaryTracker } from '../consensus/acceptor.ts';
 import type { AcceptorMessage, ProposerMessage, TermHistory } from '../consensus/messages.ts';
 import type { AcceptorGreeting } from '../consensus/proposer.ts';
 import { compareLogs, hasReached, historyUpTo, lastLogTerm, type LogPosition } from '../consensus/term-history.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
+import { toPgVersion } from '../postgres/version.ts';
 import { WalBoundaryTracker } from '../postgres/wal/boundary-tracker.ts';
+import { readPgWal } from '../postgres/wal/pg-wal.ts';
+import { SegmentSums } from '../postgres/wal/segment-sums.ts';
 import { CONTROL_FILE_NAME, writeControlFile } from './control-file.ts';
 import { FLUSH_MARK_NAME, FlushMark } from './flush-mark.ts';
 import type { RetainedWal } from './retained-wal.ts';
@@ -50,6 +54,8 @@ export class Timeline {
   readonly kept: RetainedWal;
   /** The source of WAL that is no longer on this disk. Undefined if there is no object store. */
   readonly offloadedWal: OffloadedWal | undefined;
+  /** The checksums of the segments that `load` has verified. */
+  readonly sums = new SegmentSums();
   readonly #nodeId: number;
   readonly #store: WalStore;
   readonly #mark: FlushMark;
@@ -239,6 +245,31 @@ export class Timeline {
     if (message.kind === 'elected') this.#leader = link;
     this.#perform(acceptor.receive(link, message));
     return hasRoom(acceptor);
+  }
+
+  /**
+   * Reads records from a compute's `pg_wal`, and handles them as appends from the proposer. The timeline stores its own
+   * copy of the verified bytes, so later changes to the compute's files have no effect. Resolves when the records are
+   * durable and acknowledged.
+   */
+  async load(link: ProposerLink, request: LoadRequest): Promise<LoadReply> {
+    const { term, commitLsn } = request;
+    const read = await readPgWal(request, toPgVersion(this.identity.pgVersion)).catch(toStrataError);
+    if (read instanceof StrataError) return { error: { code: read.code, message: read.message } };
+    // The leader may have reconnected meanwhile, and then relies on the end of the WAL that it was told.
+    if (this.#leader !== link || !this.#links.has(link))
+      throw new StrataError('unavailable', 'this connection does not lead the timeline');
+    let beginLsn = request.fromLsn;
+    for (const bytes of read.chunks) {
+      this.receive(link, { kind: 'append', term, beginLsn, commitLsn, bytes });
+      this.sums.add(beginLsn, bytes);
+      beginLsn += bytes.length;
+    }
+    await this.#whenIdle();
+    this.throwIfFailed();
+    // After a failure, a write may still be using the memory, so it is reused only here.
+    read[Symbol.dispose]();
+    return read.progress;
   }
 
   /**

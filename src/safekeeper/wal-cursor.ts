@@ -62,14 +62,14 @@ export class WalCursor {
   }
 
   /**
-   * Returns the next WAL bytes, within one segment, or undefined if none are available yet. Throws if the timeline has
-   * failed. If the cursor reads for the leader of a term, also throws once this safekeeper's WAL no longer follows that
-   * leader.
+   * Returns the next WAL bytes, or undefined if none are available yet. They lie within one segment, fit into `memory`,
+   * and may use it. Throws if the timeline has failed. If the cursor reads for the leader of a term, also throws once
+   * this safekeeper's WAL no longer follows that leader.
    */
-  async read(maxBytes: number): Promise<Buffer | undefined> {
+  async read(memory: Buffer): Promise<Buffer | undefined> {
     const endLsn = this.#readableEnd();
     if (this.#lsn >= endLsn) return undefined;
-    const bytes = await this.#fetch(Math.min(endLsn, this.#lsn + maxBytes));
+    const bytes = await this.#fetch(Math.min(endLsn, this.#lsn + memory.length), memory);
     this.#readableEnd();
     this.#lsn += bytes.length;
     return bytes;
@@ -104,12 +104,12 @@ export class WalCursor {
   }
 
   /** Reads WAL from disk, or from the object store if the local segment has been deleted. */
-  async #fetch(endLsn: Lsn): Promise<Buffer> {
+  async #fetch(endLsn: Lsn, memory: Buffer): Promise<Buffer> {
     const { kept: retained } = this.#timeline;
     const lsn = this.#lsn;
     if (lsn >= retained.localStartLsn) {
       try {
-        return await this.#files.read(lsn, endLsn);
+        return await this.#files.read(lsn, endLsn, memory);
       } catch (error) {
         const isGone = (error as NodeJS.ErrnoException).code === 'ENOENT' && lsn < retained.localStartLsn;
         if (!isGone) throw error;

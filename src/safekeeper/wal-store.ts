@@ -406,10 +406,11 @@ export class WalFileReader {
 
   /**
    * Returns WAL that starts at `lsn`. The result has at least one byte, and does not extend past `endLsn` or the end of
-   * the segment.
+   * the segment. It is at the start of `memory`, if that is given.
    */
-  async read(lsn: Lsn, endLsn: Lsn): Promise<Buffer> {
-    const buffer = Buffer.allocUnsafe(Math.min(endLsn, segmentStart(lsn) + WAL_SEGMENT_SIZE) - lsn);
+  async read(lsn: Lsn, endLsn: Lsn, memory?: Buffer): Promise<Buffer> {
+    const length = Math.min(endLsn, segmentStart(lsn) + WAL_SEGMENT_SIZE) - lsn;
+    const buffer = memory?.subarray(0, length) ?? Buffer.allocUnsafe(length);
     return buffer.subarray(0, await this.#readInto(buffer, lsn));
   }
 

@@ -1,9 +1,10 @@
 /**
  * Streams a timeline's existing and new WAL (wal-cursor.ts) to one reader, in the frames of api/safekeeper-protocol.ts.
  */
-import { once } from 'node:events';
 import type { Socket } from 'node:net';
 import { StrataError } from '../base/errors.ts';
+import { SpareBuffers } from '../base/spare-buffers.ts';
+import { unlessAborted } from '../base/time-limit.ts';
 import { encodeWalHead, MAX_WAL_BYTES, type ReadRequest } from '../api/safekeeper-protocol.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import type { Timeline } from './timeline.ts';
@@ -16,6 +17,8 @@ import { WalCursor } from './wal-cursor.ts';
  */
 export const GATHER_MS = 50;
 const GATHER_BYTES = 256 * 1024;
+
+const spare = new SpareBuffers(MAX_WAL_BYTES);
 
 /**
  * Tracks the LSN that a WAL reader urgently needs, because a request is waiting for it. The safekeeper sends the WAL up
@@ -62,12 +65,14 @@ export async function streamWal(
   try {
     while (!signal.aborted) {
       const { lsn } = cursor;
-      const bytes = await cursor.read(MAX_WAL_BYTES);
+      const memory = spare.take();
+      const bytes = await cursor.read(memory);
       if (bytes !== undefined || sentCommitLsn < timeline.commitLsn) {
         sentCommitLsn = timeline.commitLsn;
-        await send(socket, lsn, sentCommitLsn, bytes, signal);
+        if (await send(socket, lsn, sentCommitLsn, bytes, signal)) spare.give(memory);
         continue;
       }
+      spare.give(memory);
       await cursor.arrival();
       const leftMs = sentAtMs + GATHER_MS - performance.now();
       if (term === undefined && leftMs > 0 && !isEnough()) await cursor.arrival(leftMs, isEnough);
@@ -78,16 +83,21 @@ export async function streamWal(
   }
 }
 
+/** Resolves to true when the socket no longer needs `bytes`, and to false if the signal aborts first. */
 async function send(
   socket: Socket,
   lsn: Lsn,
   commitLsn: Lsn,
   bytes: Buffer | undefined,
   signal: AbortSignal,
-): Promise<void> {
-  socket.cork();
-  let hasRoom = socket.write(encodeWalHead(lsn, commitLsn, bytes?.length ?? 0));
-  if (bytes !== undefined) hasRoom = socket.write(bytes);
-  socket.uncork();
-  if (!hasRoom) await once(socket, 'drain', { signal }).catch(() => {});
+): Promise<boolean> {
+  const head = encodeWalHead(lsn, commitLsn, bytes?.length ?? 0);
+  const written = new Promise<boolean>((resolve) => {
+    socket.cork();
+    if (bytes !== undefined) socket.write(head);
+    // A failed write ends the connection, and so aborts the signal.
+    socket.write(bytes ?? head, (error) => error ?? resolve(true));
+    socket.uncork();
+  });
+  return !signal.aborted && unlessAborted(written, signal).catch(() => false);
 }

@@ -122,7 +122,7 @@ export class HeldUnlogged {
     if (record !== undefined && matches(record, proposer)) {
       await writeRecord(directory, { ...record, term: proposer.term });
       if (proposer.endLsn < record.endLsn) {
-        await appendLocalWal(proposer, { ...record, instanceDir: directory }, signal).catch((error: unknown) => {
+        await appendLocalWal(proposer, directory, signal).catch((error: unknown) => {
           if (proposer.fenced || toStrataError(error).code !== 'conflict') throw error;
         });
       }

@@ -1,12 +1,24 @@
 /**
- * Tests the recovery of WAL that a compute has flushed but no safekeeper has, against a real safekeeper. The compute's
- * disk is a directory with generated WAL that ends where a crash could leave it.
+ * Tests the transfer of WAL that a compute has flushed but no safekeeper has, against a real safekeeper. The compute's
+ * disk is a directory with generated WAL, in the state in which a crash or a hostile compute could leave it.
  */
 import assert from 'node:assert/strict';
-import { existsSync, mkdirSync, mkdtempSync, readdirSync, renameSync, rmSync, writeFileSync } from 'node:fs';
+import { execFileSync } from 'node:child_process';
+import {
+  existsSync,
+  mkdirSync,
+  mkdtempSync,
+  readdirSync,
+  renameSync,
+  rmSync,
+  symlinkSync,
+  truncateSync,
+  writeFileSync,
+} from 'node:fs';
 import { tmpdir } from 'node:os';
-import { join } from 'node:path';
+import { dirname, join } from 'node:path';
 import { test, type TestContext } from 'node:test';
+import { setTimeout as sleep } from 'node:timers/promises';
 import * as fc from 'fast-check';
 import { rounds, scaled } from '../../../test/extent.ts';
 import { readWal, type TimelineIdentity } from '../../api/safekeeper.ts';
@@ -26,6 +38,8 @@ const log = createLog({ name: 'test', level: process.env['STRATA_LOG_LEVEL'] ?? 
 class Host {
   readonly timeline: TimelineIdentity = newTimeline();
   root = mkdtempSync(join(tmpdir(), 'strata-own-wal-'));
+  /** Whether the safekeeper is reached through its Unix socket, and so reads pg_wal itself. */
+  isLocal = true;
   readonly #served: Served;
 
   constructor(served: Served) {
@@ -35,6 +49,26 @@ class Host {
 
   get instanceDir(): string {
     return join(this.root, 'computes', 'ep', 'instance');
+  }
+
+  get segmentPath(): string {
+    return join(this.instanceDir, 'data', 'pg_wal', walFileName(1, MID_SEGMENT_LSN));
+  }
+
+  restartSafekeeper(): Promise<void> {
+    return this.#served.restart();
+  }
+
+  /** Appends the WAL in pg_wal up to `untilLsn`, as for a running compute. Resolves to the damage that stops it. */
+  async send(proposer: Proposer, untilLsn: Lsn): Promise<string | undefined> {
+    for (;;) {
+      const { readLsn, damage } = await proposer.appendFromPgWal(
+        this.instanceDir,
+        untilLsn,
+        AbortSignal.timeout(60_000),
+      );
+      if (damage !== undefined || readLsn === untilLsn) return damage;
+    }
   }
 
   move(): void {
@@ -51,7 +85,8 @@ class Host {
 
   get #log(): { safekeepers: ReturnType<typeof fixedSafekeepers>; token: Token } {
     const { address, token } = this.#served.endpoint;
-    return { safekeepers: fixedSafekeepers([address]), token };
+    const local = this.isLocal ? { socketPath: this.#served.socketPath } : {};
+    return { safekeepers: fixedSafekeepers([{ ...address, ...local }]), token };
   }
 
   /**
@@ -121,8 +156,10 @@ test('after any crash, the safekeeper gets all flushed WAL and no torn record', 
       fc.nat(),
       fc.nat(),
       fc.uint8Array({ maxLength: 40 }),
-      async (records, flushed, brought, torn) => {
+      fc.boolean(),
+      async (records, flushed, brought, torn, isLocal) => {
         const host = await Host.start(context);
+        host.isLocal = isLocal;
         const wal = makeWal(MID_SEGMENT_LSN, records);
         const flushedLsn = wal.startLsn + (flushed % (wal.bytes.length + 1));
         const broughtLsn = wal.startLsn + (brought % (flushedLsn - wal.startLsn + 1));
@@ -205,4 +242,95 @@ test('a missing directory with unsent WAL blocks its branch until the marker fil
   rmSync(join(host.root, 'own-wal', host.timeline.timelineId));
   await host.ownWal().flushFinalWal(host.timeline.timelineId);
   assert(!existsSync(host.instanceDir));
+});
+
+test('a compute that rewrites its own pg_wal cannot change stored history', async (context) => {
+  const host = await Host.start(context);
+  const sizes = [100, 20_000, 300, 400];
+  const [wal, other] = [makeWal(MID_SEGMENT_LSN, sizes), makeWal(MID_SEGMENT_LSN, sizes, 7)];
+  const storedLsn = wal.ends[1]!;
+  host.write(wal.startLsn, wal.bytes);
+  const proposer = await host.lead(true);
+  context.after(() => proposer.close());
+  await host
+    .ownWal()
+    .begin(host.timeline.timelineId, { instanceDir: host.instanceDir, pgVersion: 17, term: proposer.term });
+  // The flush position lies inside the third record, of which nothing is stored yet.
+  assert.equal(await host.send(proposer, storedLsn + 200), undefined);
+  assert.equal(proposer.commitLsn, storedLsn);
+
+  // Other valid WAL replaces the segment in place, and is read after a reconnection and after a crash.
+  host.write(other.startLsn, other.bytes);
+  await host.restartSafekeeper();
+  assert.equal(await host.send(proposer, other.ends[2]!), undefined);
+  await proposer.close();
+  await host.ownWal().flushAllFinalWal();
+  truncateSync(host.segmentPath, 0);
+
+  const storedBytes = storedLsn - wal.startLsn;
+  const expected = Buffer.concat([wal.bytes.subarray(0, storedBytes), other.bytes.subarray(storedBytes)]);
+  assert((await host.logUpTo(wal.endLsn)).equals(expected));
+});
+
+test('a safekeeper stores only valid records from regular files in pg_wal', async (context) => {
+  const host = await Host.start(context);
+  const wal = makeWal(MID_SEGMENT_LSN, [100, 20_000, 300]);
+  const [path, away] = [host.segmentPath, join(host.root, 'away')];
+  host.write(wal.startLsn, wal.bytes);
+  const proposer = await host.lead(true);
+  context.after(() => proposer.close());
+  await host.send(proposer, wal.ends[0]!);
+
+  const link = (replaced: string): void => symlinkSync(away, replaced);
+  const replacements: [string, (replaced: string) => void][] = [
+    [path, link],
+    [dirname(path), link],
+    [dirname(dirname(path)), link],
+    [path, (replaced) => execFileSync('mkfifo', [replaced])],
+    [path, (replaced) => mkdirSync(replaced)],
+  ];
+  for (const [replaced, replace] of replacements) {
+    renameSync(replaced, away);
+    replace(replaced);
+    await assert.rejects(host.send(proposer, wal.endLsn), /is not a regular file of that directory/);
+    rmSync(replaced, { recursive: true });
+    renameSync(away, replaced);
+  }
+
+  const changed = Buffer.from(wal.bytes).fill(9, 1000, 1001);
+  // A recycled segment has the pages of an earlier one.
+  const recycled = makeWal(MID_SEGMENT_LSN - WAL_SEGMENT_SIZE, [100, 20_000, 300]).bytes;
+  const damages: [() => void, RegExp][] = [
+    [() => host.write(wal.startLsn, changed), /CRC/],
+    [() => host.write(wal.startLsn, recycled), /page header has address|prev-link/],
+    [
+      () => (host.write(wal.startLsn, wal.bytes), truncateSync(path, (wal.ends[1]! - 8) % WAL_SEGMENT_SIZE)),
+      /ends before/,
+    ],
+    [() => rmSync(path), /is missing/],
+  ];
+  for (const [damage, reason] of damages) {
+    damage();
+    assert.match((await host.send(proposer, wal.endLsn)) ?? '', reason);
+    assert.equal(proposer.endLsn, wal.ends[0]);
+  }
+
+  host.write(wal.startLsn, wal.bytes);
+  assert.equal(await host.send(proposer, wal.endLsn), undefined);
+  assert((await host.logUpTo(wal.endLsn)).equals(wal.bytes));
+});
+
+test('a huge record counts as taken while it grows, and is stored once it is complete', async (context) => {
+  const host = await Host.start(context);
+  const wal = makeWal(MID_SEGMENT_LSN, [100, 20_000_000, 100]);
+  host.write(wal.startLsn, wal.bytes);
+  const proposer = await host.lead(true);
+  context.after(() => proposer.close());
+  const insideLsn = segmentStart(wal.ends[1]!);
+  await host.send(proposer, insideLsn);
+  await proposer.waitTaken(insideLsn, AbortSignal.timeout(10_000));
+  assert.equal(proposer.commitLsn, wal.ends[0]);
+  // The safekeeper stops during the request, so the proposer does not learn how much it has stored.
+  await Promise.all([host.send(proposer, wal.endLsn), sleep(20).then(() => host.restartSafekeeper())]);
+  assert((await host.logUpTo(wal.endLsn)).equals(wal.bytes));
 });

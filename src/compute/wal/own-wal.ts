@@ -1,7 +1,7 @@
 /**
  * Treats a compute's own WAL as a durable copy of its timeline's WAL. If the only safekeeper shares the compute's disk,
  * a second copy adds no safety. A commit then returns when Postgres has flushed its WAL, as in stock Postgres, and the
- * WAL follows to the safekeeper in batches. WAL that is flushed but not yet sent exists only in the compute's `pg_wal`.
+ * safekeeper reads the WAL from `pg_wal` in batches (own-wal-push.ts). Until then, that WAL exists only there.
  *
  * That WAL must reach the safekeeper before a new proposer leads the timeline or its end LSN is reported. A mark,
  * `<data directory>/own-wal/<timeline>`, names the instance whose WAL may be ahead of the safekeeper. The mark exists
@@ -11,9 +11,8 @@
  * If a marked instance is missing, its commits cannot be recovered. The branch then does not start until an operator
  * removes the mark. If another leader has written to the timeline since, the instance's remaining WAL is discarded.
  */
-import { once } from 'node:events';
 import { existsSync, mkdirSync, readdirSync, readFileSync, readlinkSync } from 'node:fs';
-import { open, rm } from 'node:fs/promises';
+import { rm } from 'node:fs/promises';
 import { basename, dirname, join, relative, resolve } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import type { PageserverClient } from '../../api/pageserver.ts';
@@ -24,10 +23,8 @@ import type { Logger } from '../../base/log.ts';
 import { hasChanged, withTimeLimit } from '../../base/time-limit.ts';
 import type { Token } from '../../base/trust/credentials.ts';
 import { nextStep } from '../../consensus/own-copy.ts';
-import { formatLsn, type Lsn, segmentStart, WAL_SEGMENT_SIZE, walFileName } from '../../postgres/lsn.ts';
+import { formatLsn, type Lsn, walFileName } from '../../postgres/lsn.ts';
 import type { PgVersion } from '../../postgres/version.ts';
-import { WalError } from '../../postgres/wal/error.ts';
-import { WalReader } from '../../postgres/wal/reader.ts';
 import { electProposer, type Proposer } from '../../proposer/proposer.ts';
 import type { TimelineCredentials } from '../timeline-credentials.ts';
 
@@ -57,7 +54,6 @@ interface Mark {
 }
 
 const TIMELINE_ID = /^[0-9a-f]{32}$/;
-const READ_BYTES = 1024 * 1024;
 const BRING_STALL_MS = 60_000;
 /**
  * How long a stopping compute waits for the safekeeper to accept its final WAL. After that, the next start sends the
@@ -158,7 +154,7 @@ export class OwnWal {
       );
     } else {
       if (step === 'claim') await this.#write(timelineId, { ...mark, term: proposer.term });
-      const endLsn = await appendLocalWal(proposer, mark, signal);
+      const endLsn = await appendLocalWal(proposer, mark.instanceDir, signal);
       log.info({ timelineId, endLsn: formatLsn(endLsn) }, "the compute's final WAL has reached the safekeepers");
     }
     await this.#end(timelineId);
@@ -286,11 +282,7 @@ export class OwnWal {
  * Sends the WAL in a compute's directory that the safekeeper lacks, up to the last complete record. Returns that
  * record's end LSN.
  */
-export async function appendLocalWal(
-  proposer: Proposer,
-  { instanceDir, pgVersion }: Mark,
-  signal: AbortSignal,
-): Promise<Lsn> {
+export async function appendLocalWal(proposer: Proposer, instanceDir: string, signal: AbortSignal): Promise<Lsn> {
   const directory = join(instanceDir, 'data', 'pg_wal');
   // Check that `pg_wal` still has the segment in which the safekeeper's WAL ends, which Postgres should have retained.
   // If that WAL ends at a segment boundary, accept the segment before the boundary, because the next may not exist yet.
@@ -299,46 +291,9 @@ export async function appendLocalWal(
   );
   if (!isThere)
     throw new StrataError('conflict', `${directory} does not contain the WAL after ${formatLsn(proposer.commitLsn)}`);
-  const endLsn = await findEnd(directory, proposer.commitLsn, pgVersion);
-  for await (const { lsn, bytes } of readWal(directory, proposer.endLsn, endLsn)) {
-    if (!proposer.append(lsn, bytes)) await once(proposer, 'drain', { signal });
-  }
-  await proposer.waitCommitted(endLsn, signal);
-  return endLsn;
-}
-
-/** Returns the end LSN of the last complete record. `startLsn` must be the end of a record. */
-async function findEnd(directory: string, startLsn: Lsn, pgVersion: PgVersion): Promise<Lsn> {
-  const reader = new WalReader(startLsn, pgVersion);
-  try {
-    for await (const { lsn, bytes } of readWal(directory, startLsn, Infinity)) {
-      reader.push(lsn, bytes);
-      reader.skipAll();
-    }
-  } catch (error) {
-    if (!(error instanceof WalError)) throw error;
-  }
-  return reader.position;
-}
-
-/** Reads WAL from pg_wal up to `endLsn`, or until the files end. */
-async function* readWal(directory: string, startLsn: Lsn, endLsn: Lsn): AsyncGenerator<{ lsn: Lsn; bytes: Buffer }> {
-  let lsn = startLsn;
-  while (lsn < endLsn) {
-    const path = join(directory, walFileName(1, lsn));
-    if (!existsSync(path)) return;
-    const file = await open(path);
-    try {
-      for (const segmentEnd = segmentStart(lsn) + WAL_SEGMENT_SIZE; lsn < Math.min(segmentEnd, endLsn);) {
-        const wanted = Math.min(READ_BYTES, segmentEnd - lsn, endLsn - lsn);
-        const { bytesRead, buffer } = await file.read(Buffer.allocUnsafe(wanted), 0, wanted, lsn - segmentStart(lsn));
-        if (bytesRead === 0) return;
-        yield { lsn, bytes: buffer.subarray(0, bytesRead) };
-        lsn += bytesRead;
-      }
-    } finally {
-      await file.close();
-    }
+  for (;;) {
+    const { damage } = await proposer.appendFromPgWal(instanceDir, Number.MAX_SAFE_INTEGER, signal);
+    if (damage !== undefined) return proposer.endLsn;
   }
 }
 

@@ -48,9 +48,9 @@ export interface ReplicationOptions {
 
 export interface ReplicationHandlers {
   /** `bytes` is valid only until the handler returns. */
-  onWal(lsn: Lsn, bytes: Buffer): void;
+  readonly onWal?: (lsn: Lsn, bytes: Buffer) => void;
   /** Called before the WAL of each message, with the end of the WAL that Postgres has flushed. */
-  readonly onFlushed?: ((lsn: Lsn) => void) | undefined;
+  readonly onFlushed?: (lsn: Lsn) => void;
   /** Called when the server requests an immediate status update. */
   onStatusWanted(): void;
   /** Called once when the connection closes, whichever side closed it. */
@@ -241,7 +241,7 @@ export class ReplicationClient {
       if (this.#walLeft > 0) {
         if (bytes.length === 0) break;
         const wal = bytes.subarray(0, this.#walLeft);
-        handlers.onWal(this.#walLsn, wal);
+        handlers.onWal?.(this.#walLsn, wal);
         this.#walLsn += wal.length;
         this.#walLeft -= wal.length;
         bytes = bytes.subarray(wal.length);

@@ -1,5 +1,6 @@
 /**
- * The path of a primary's WAL to the safekeepers: its proposer, and the connection that feeds it (wal-push.ts).
+ * The path of a primary's WAL to the safekeepers: its proposer, and the connection that feeds it (wal-push.ts, or
+ * own-wal-push.ts if commits do not wait for the safekeepers).
  *
  * The WAL stream opens after a delay, or as soon as a caller needs it. Until then, the proposer's replication slot
  * retains all WAL in Postgres. A compute on a test platform may also defer its proposer's election until then. Most
@@ -8,15 +9,19 @@
 import { StrataError, toStrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import type { Proposer } from '../../proposer/proposer.ts';
+import { OwnWalPush } from './own-wal-push.ts';
 import { limitWal } from './wal-limit.ts';
 import { WalPush, type WalPushOptions } from './wal-push.ts';
 import { WalTransit } from './wal-transit.ts';
 
-export interface WalStreamOptions extends Omit<WalPushOptions, 'proposer' | 'signal' | 'onFlushed'> {
+export interface WalStreamOptions extends Omit<WalPushOptions, 'proposer' | 'signal'> {
   readonly instanceDir: string;
   /** The elected proposer, or a function that runs the deferred election. */
   readonly proposer: Proposer | ((signal: AbortSignal) => Promise<Proposer>);
   readonly delayMs: number;
+  /** True if a commit waits only for Postgres' own WAL (own-wal.ts). */
+  readonly isOwnWal: boolean;
+  readonly isFollowed?: (() => boolean) | undefined;
   readonly uploadIntervalMs?: (() => number | undefined) | undefined;
 }
 
@@ -33,7 +38,7 @@ export class WalStream {
   readonly #closing = new AbortController();
   readonly #timer: NodeJS.Timeout;
   #proposer: Proposer | undefined;
-  #push: WalPush | undefined;
+  #push: WalPush | OwnWalPush | undefined;
   #electing: Promise<void> | undefined;
   #opening: Promise<Proposer> | undefined;
 
@@ -58,9 +63,9 @@ export class WalStream {
     return this.#opening;
   }
 
-  /** Makes Postgres send its pending WAL immediately. */
-  hurry(): void {
-    this.#push?.reportStatus();
+  /** Sends the WAL before `flushedLsn`, which Postgres has flushed, without waiting for the next batch. */
+  hurry(flushedLsn: Lsn): void {
+    if (this.#push instanceof OwnWalPush) this.#push.send(flushedLsn);
   }
 
   /** Stops reading from Postgres, and cancels an election. The caller must close `proposer` afterwards. */
@@ -86,15 +91,16 @@ export class WalStream {
   #attach(proposer: Proposer): void {
     const end = this.#ended.resolve;
     this.#proposer = proposer;
-    const { instanceDir, isUnhurried, uploadIntervalMs } = this.#options;
-    const onFlushed = isUnhurried === true ? (lsn: Lsn) => this.transit.flushed(lsn) : undefined;
+    const { instanceDir, isOwnWal, uploadIntervalMs } = this.#options;
     // This listener must precede that of `limitWal`.
     proposer.on('taken', (lsn) => this.transit.taken(lsn));
     limitWal(instanceDir, proposer, () => this.transit.unsentMs > LATE_SHARE * (uploadIntervalMs?.() ?? Infinity));
     proposer.once('fenced', (term) => end(`another compute is the primary of this branch (term ${term})`));
     if (proposer.fenced) end('another compute is the primary of this branch');
     proposer.once('unfit', (reason) => end(`could not store the compute's WAL: ${reason}`));
-    this.#push = new WalPush({ ...this.#options, proposer, onFlushed });
+    this.#push = isOwnWal
+      ? new OwnWalPush({ ...this.#options, proposer, onFlushed: (lsn) => this.transit.flushed(lsn) })
+      : new WalPush({ ...this.#options, proposer });
     void this.#push.closed.then((reason) => end(`the WAL stream ended: ${reason}`));
   }
 }

@@ -1,6 +1,6 @@
 /**
  * Measures how long flushed WAL takes from Postgres to the safekeeper. With one safekeeper, that WAL has acknowledged
- * commits, so its time counts towards the object store's delay. Each WAL message tells how far Postgres has flushed.
+ * commits, so its time counts towards the object store's delay. Postgres reports its flushed WAL for each batch.
  */
 import type { Lsn } from '../../postgres/lsn.ts';
 

@@ -17,7 +17,7 @@
  *   STRATA_SHARED_MEMORY     an in-memory directory for shared memory segments (memory.c)
  *   STRATA_UPGRADE           1: pg_upgrade started this server, without a page map (upgrade.c)
  *   STRATA_OWN_WAL           1: the WAL that Postgres flushes locally counts as a durable copy (flush.c,
- *                            walsender.c, subscriber.c)
+ *                            positions.c, subscriber.c)
  *   STRATA_WAL_SOCKET        set if wal_level is logical: serves WAL from before this server's start (decoding.c)
  *   STRATA_PROCESSORS        the server's CPU affinity, such as 0-1,4; overrides the affinity of its parent
  *   STRATA_ONE_AUTOGROUP     1: the postmaster's children stay in its autogroup (autogroup.c)

@@ -45,6 +45,19 @@ void flush_renamed(const char *from, const char *to);
 /* Call when a descriptor number is closed or reused for another file. */
 void flush_forget(int fd);
 
+/* --- walsender.c --- */
+
+bool is_physical_walsender(void);
+
+/* --- positions.c --- */
+
+/* Returns true in the walsender that streams to the proposer, if the safekeeper reads pg_wal itself. */
+bool positions_are_wanted(void);
+/* Replaces `send` in that walsender. */
+ssize_t positions_send(int fd, const void *bytes, size_t length, int flags);
+/* Call before a process sleeps. */
+void positions_sleep(void);
+
 /* --- local-commit.c --- */
 
 void local_commit_load(void);

@@ -13,9 +13,7 @@
  *   for WAL to send. Otherwise two messages would stay in flight indefinitely, each sent on the reply to its
  *   predecessor, and each commit would wait for three rounds instead of two.
  *
- * When Postgres' own WAL counts as a durable copy (own-wal.ts), no commit waits for the client, and each message takes
- * CPU time from commits. A message is then sent every BATCH_MS, or when the client sends something. The client does so
- * when the branch's head is requested, and continuously while read replicas follow (wal-push.ts).
+ * When no commit waits for the client, positions.c applies instead.
  *
  * For the messages, see "Streaming Replication Protocol" in the Postgres manual, and XLogSendPhysical in
  * replication/walsender.c, which sends each message separately.
@@ -42,7 +40,6 @@
  */
 #define MOST_RECENT_BYTES 32768
 #define MOST_WAIT_MS 2
-#define BATCH_MS 500
 
 /*
  * Offsets in a CopyData message, which is 'd', a four-byte length and a payload. A WAL payload is 'w', the LSN, 16
@@ -62,11 +59,8 @@ static int client_fd = -1;
  */
 static uint64_t sent_lsn, answered_lsn;
 static size_t recent_bytes;
-static int64_t sent_ms;
-/* True while the socket's send buffer is full. The walsender is then waiting for the socket to become writable. */
-static bool is_full;
 
-static bool is_physical_walsender(void)
+bool is_physical_walsender(void)
 {
 	return &am_walsender != NULL && am_walsender && &am_db_walsender != NULL && !am_db_walsender;
 }
@@ -120,15 +114,15 @@ EXPORT ssize_t send(int fd, const void *bytes, size_t length, int flags)
 		return 1;
 	if (!is_physical_walsender())
 		return tunnel_send(fd, bytes, length, flags);
+	if (positions_are_wanted())
+		return positions_send(fd, bytes, length, flags);
 	ssize_t sent = tunnel_send(fd, bytes, length, flags);
 	const unsigned char *message = bytes;
-	is_full = sent < (ssize_t)length;
 	if (sent > WAL_OFFSET && message[0] == 'd' && message[KIND_OFFSET] == 'w') {
 		client_fd = fd;
-		sent_ms = config.own_wal ? now_ms() : 0;
 		sent_lsn = big_endian(message + LSN_OFFSET) + (uint64_t)(sent - WAL_OFFSET);
 		recent_bytes = recent_bytes / 2 + (size_t)sent;
-		if (recent_bytes > MOST_RECENT_BYTES || config.own_wal)
+		if (recent_bytes > MOST_RECENT_BYTES)
 			answered_lsn = sent_lsn;
 	}
 	return sent;
@@ -163,12 +157,8 @@ EXPORT int epoll_wait(int epoll, struct epoll_event *events, int most, int timeo
 	handoff_sleep();
 	memory_limit_sleep();
 	borrow_sleep();
-	if (client_fd >= 0 && config.own_wal && !is_full) {
-		int64_t left_ms = sent_ms + BATCH_MS - now_ms();
-		struct pollfd client = {.fd = client_fd, .events = POLLIN};
-		if (left_ms > 0 && (timeout < 0 || timeout > left_ms))
-			poll(&client, 1, (int)left_ms);
-	} else if (client_fd >= 0 && !config.own_wal && is_unanswered() && (timeout < 0 || timeout > MOST_WAIT_MS))
+	positions_sleep();
+	if (client_fd >= 0 && is_unanswered() && (timeout < 0 || timeout > MOST_WAIT_MS))
 		wait_for_client();
 	return real.epoll_wait(epoll, events, most, timeout);
 }
