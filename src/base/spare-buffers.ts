@@ -1,10 +1,15 @@
 /**
  * Reuses large buffers of one size. A new buffer for each use would cause page faults and full garbage collections.
- * Spare buffers are kept only until the next full collection, so an idle process holds none.
+ * Buffers that have not been needed for a while are dropped, so an idle process holds none.
  */
+const UNUSED_MS = 4_000;
+
 export class SpareBuffers {
   readonly sizeBytes: number;
-  #spare = new WeakRef<Buffer[]>([]);
+  readonly #spare: Buffer[] = [];
+  /** The number of buffers that have stayed spare since the timer was set. */
+  #unusedCount = 0;
+  #timer: NodeJS.Timeout | undefined;
 
   constructor(sizeBytes: number) {
     this.sizeBytes = sizeBytes;
@@ -12,13 +17,20 @@ export class SpareBuffers {
 
   /** Returns a buffer with arbitrary contents. */
   take(): Buffer {
-    return this.#spare.deref()?.pop() ?? Buffer.allocUnsafeSlow(this.sizeBytes);
+    const buffer = this.#spare.pop() ?? Buffer.allocUnsafeSlow(this.sizeBytes);
+    this.#unusedCount = Math.min(this.#unusedCount, this.#spare.length);
+    return buffer;
   }
 
   /** Accepts a buffer from `take`. Nothing may use it afterwards. */
   give(buffer: Buffer): void {
-    const spare = this.#spare.deref();
-    if (spare === undefined) this.#spare = new WeakRef([buffer]);
-    else spare.push(buffer);
+    this.#spare.push(buffer);
+    if (this.#timer === undefined) this.#dropUnused();
+  }
+
+  #dropUnused(): void {
+    this.#spare.splice(0, this.#unusedCount);
+    this.#unusedCount = this.#spare.length;
+    this.#timer = this.#spare.length === 0 ? undefined : setTimeout(() => this.#dropUnused(), UNUSED_MS).unref();
   }
 }

@@ -83,6 +83,8 @@ export class WalReader {
   #partialLength = 0;
   #partialTotal = 0;
   #partialHeaderChecked = false;
+  /** Memory that is reused to reassemble skipped records. */
+  #scratch: Buffer | undefined;
   /**
    * The start LSN of a WAL record that was cut short, as by a crash. Postgres wrote the next record where the rest of
    * it would have been.
@@ -151,6 +153,7 @@ export class WalReader {
    * every later call.
    */
   next(): WalRecord | undefined {
+    this.#scratch = undefined; // The caller keeps the record, which may have been begun there.
     return this.#next(true);
   }
 
@@ -205,7 +208,9 @@ export class WalReader {
         const record = this.#finish(bytes, this.#view, at, total, lsn, lsn + maxAlign(total));
         if (record !== undefined) return record;
       } else {
-        this.#partial = Buffer.allocUnsafe(Math.min(total, FIRST_ASSEMBLY_BYTES));
+        const size = Math.min(total, FIRST_ASSEMBLY_BYTES);
+        this.#partial = this.#scratch !== undefined && this.#scratch.length >= size ? this.#scratch : Buffer.allocUnsafe(size);
+        if (!isWanted) this.#scratch = this.#partial;
         this.#partialStart = lsn;
         this.#partialLength = 0;
         this.#partialTotal = total;
