@@ -209,7 +209,8 @@ export class WalReader {
         if (record !== undefined) return record;
       } else {
         const size = Math.min(total, FIRST_ASSEMBLY_BYTES);
-        this.#partial = this.#scratch !== undefined && this.#scratch.length >= size ? this.#scratch : Buffer.allocUnsafe(size);
+        this.#partial =
+          this.#scratch !== undefined && this.#scratch.length >= size ? this.#scratch : Buffer.allocUnsafe(size);
         if (!isWanted) this.#scratch = this.#partial;
         this.#partialStart = lsn;
         this.#partialLength = 0;

@@ -6,7 +6,7 @@ import assert from 'node:assert/strict';
 import { existsSync, rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
-import { TestPlatform, waitUntil } from '../../harness/platform.ts';
+import { kill, TestPlatform, waitUntil } from '../../harness/platform.ts';
 
 interface Listing {
   readonly version: number;
@@ -165,6 +165,17 @@ describe('safekeepers can be added and replaced without losing a commit', () => 
     assert.deepEqual(await ids(), [5]);
     const { stdout } = await platform.cli(['connection-string', 'asleep']);
     assert.equal(await platform.psql('SELECT count(*) FROM pgbench_accounts', stdout.trim()), '100000');
+    await assertWhole();
+  });
+
+  test('the only safekeeper is replaced while it reads the WAL of a busy compute', async () => {
+    for (const { id } of await platform.cliJson<{ id: string }[]>(['endpoints', 'list']))
+      await platform.cli(['endpoints', 'suspend', id]);
+    assert.equal(await platform.psql('SHOW fsync'), 'on');
+    await underLoad(async () => void (await platform.cli(['safekeepers', 'replace', '5'])));
+    // The next compute has only what the new safekeeper has stored.
+    kill(platform.postmasters()[0]!.pid);
+    await waitUntil(() => platform.psql('SELECT 1').then(Boolean, () => false), 'the endpoint has restarted');
     await assertWhole();
   });
 });
