@@ -57,7 +57,7 @@ export async function withVanilla<T>(
       writeFileSync(join(dataDir, name), text, { mode: 0o600 });
       if (user !== undefined) chownSync(join(dataDir, name), user.uid, user.gid);
     };
-    const certificate = await openClientAuthority(runDir).issue(['localhost', '127.0.0.1']);
+    const certificate = await (await openClientAuthority(runDir)).issue(['localhost', '127.0.0.1']);
     write('server.pem', certificate.key + certificate.cert);
     const settings = {
       listen_addresses: '127.0.0.1',

@@ -143,7 +143,7 @@ async function createKeys(
 ): Promise<{ readonly file: ControlFile; readonly secrets: Secrets }> {
   const { path } = directory;
   const earlier = readNodeFile(path, 'control');
-  const authority = earlier?.authority ?? makeRoot('Strata cluster');
+  const authority = earlier?.authority ?? (await makeRoot('Strata cluster'));
   const file = { ...earlier, role: 'control', authority, domain, backup: backup?.id } as const;
   writeNodeFile(path, file);
   const secrets = loadOrCreateSecrets(directory, backup?.adminPassword);

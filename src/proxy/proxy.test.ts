@@ -29,7 +29,7 @@ test(
     const host = outside!.address;
     const directory = mkdtempSync(join(tmpdir(), 'strata-proxy-'));
     const requests: EndpointRequest[] = [];
-    const authority = openClientAuthority(directory);
+    const authority = await openClientAuthority(directory);
     const proxy = await startProxy({
       host,
       port: 0,
@@ -84,7 +84,7 @@ test(
 
 test('a TLS client stays connected while its wake takes longer than the startup timeout', async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-proxy-'));
-  const authority = openClientAuthority(directory);
+  const authority = await openClientAuthority(directory);
   const asked = Promise.withResolvers<void>();
   const wake = Promise.withResolvers<never>();
   const proxy = await startProxy({

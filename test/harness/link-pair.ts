@@ -23,7 +23,7 @@ export async function startLinkServer() {
   const log = createLog({ name: 'test', level: 'silent' });
   const metadata = Metadata.open(join(root, 'state.db'));
   cleanup.add(() => metadata.close());
-  const issuer = new Issuer({ secret: randomBytes(32), authority: new CertificateAuthority(makeRoot('t')) });
+  const issuer = new Issuer({ secret: randomBytes(32), authority: await CertificateAuthority.of(await makeRoot('t')) });
   const control = { host: LOOPBACK, port: await freePort() };
   const identity = new Identity(await issuer.credentials('control'));
   const server = new LinkServer({ ...control, metadata, issuer, identity, ordersFor: () => ({}), log });

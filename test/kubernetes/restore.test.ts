@@ -36,7 +36,7 @@ after(async () => {
 
 /** Creates the Secret `certificate`. Resolves to the root certificate. */
 async function createCertificate(): Promise<string> {
-  const authority = openClientAuthority(join(directory, 'operator'));
+  const authority = await openClientAuthority(join(directory, 'operator'));
   const { cert, key } = await authority.issue(['db.test', '*.db.test', 'strata-api.strata.svc']);
   const ca = readFileSync(join(directory, 'operator/cert.pem'), 'utf8');
   const files = Object.entries({ 'tls.crt': cert, 'tls.key': key, 'ca.crt': ca }).map(([name, content]) => {

@@ -1,5 +1,4 @@
 /** Test helpers that issue tokens and credentials for a Strata installation, given its secret. */
-import { CertificateAuthority, makeRoot } from './certificate-authority.ts';
 import type { Credentials } from './credentials.ts';
 import { Identity } from './identity.ts';
 import { Issuer } from './issuer.ts';
@@ -19,5 +18,7 @@ export async function identityOf(secret: Uint8Array, role: Role): Promise<Identi
 
 /** Creates a token issuer with a new certificate authority, so that the processes that get its credentials use TLS. */
 export async function tlsIssuer(secret: Uint8Array): Promise<Issuer> {
-  return new Issuer({ secret, authority: new CertificateAuthority(makeRoot('Test')) });
+  // The certificate authority is imported on demand, because it is slow to load.
+  const { CertificateAuthority, makeRoot } = await import('./certificate-authority.ts');
+  return new Issuer({ secret, authority: await CertificateAuthority.of(await makeRoot('Test')) });
 }

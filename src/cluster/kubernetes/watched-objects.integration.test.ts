@@ -19,7 +19,7 @@ const event = (type: string, object: object) => `${JSON.stringify({ type, object
 
 async function startServer(context: TestContext) {
   const accountDir = mkdtempSync(join(tmpdir(), 'strata-account-'));
-  const authority = openClientAuthority(join(accountDir, 'tls'));
+  const authority = await openClientAuthority(join(accountDir, 'tls'));
   cpSync(join(accountDir, 'tls/cert.pem'), join(accountDir, 'ca.crt'));
   for (const name of ['namespace', 'token']) writeFileSync(join(accountDir, name), 'db');
   const server = createServer(await authority.issue(['127.0.0.1'])).listen(0, '127.0.0.1');

@@ -13,7 +13,7 @@ import { ApiForwarding } from './api-forwarding.ts';
 import { ApiPort } from './api-port.ts';
 
 const secret = randomBytes(32);
-const issuer = new Issuer({ secret, authority: new CertificateAuthority(makeRoot('test')) });
+const issuer = new Issuer({ secret, authority: await CertificateAuthority.of(await makeRoot('test')) });
 const identity = new Identity(await issuer.credentials('control'));
 
 async function openPort(context: TestContext, waitMs?: number) {

@@ -43,7 +43,7 @@ export async function openClusterKeys(dataDir: string): Promise<ClusterKeys> {
   const secrets = readSecrets(dataDir);
   const issuer = new Issuer({
     secret: secrets.platformSecret,
-    authority: new CertificateAuthority(file.authority),
+    authority: await CertificateAuthority.of(file.authority),
   });
   return { secrets, issuer, objectStore: file.objectStore, domain: file.domain };
 }

@@ -15,7 +15,7 @@ import { openClientAuthority } from './client-authority.ts';
 test('the API port accepts HTTPS from anywhere, but plain HTTP only from this machine', async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-api-listener-'));
   context.after(() => rmSync(directory, { recursive: true }));
-  const authority = openClientAuthority(directory);
+  const authority = await openClientAuthority(directory);
   const ca = authority.cert;
   const api = fastify();
   api.post('/length', async (request) => ({ length: String(request.body).length }));

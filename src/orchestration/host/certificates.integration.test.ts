@@ -74,7 +74,7 @@ test('a self-signed certificate from an earlier release stays in use', async (co
 test('unusable certificate files are rejected with the reason', async (context) => {
   const directory = temporaryDirectory(context);
   const files = { certFile: join(directory, 'cert.pem'), keyFile: join(directory, 'key.pem') };
-  const authority = openClientAuthority(join(directory, 'authority'));
+  const authority = await openClientAuthority(join(directory, 'authority'));
   const [pair, other] = [await authority.issue(['one']), await authority.issue(['other'])];
   for (const [{ cert, key }, reason] of [
     [{ cert: pair.cert, key: other.key }, /key does not match the certificate/],
@@ -90,7 +90,7 @@ test('unusable certificate files are rejected with the reason', async (context) 
 
 test('a renewed certificate is loaded once it is complete, however its files are replaced', async (context) => {
   const directory = temporaryDirectory(context);
-  const authority = openClientAuthority(join(directory, 'authority'));
+  const authority = await openClientAuthority(join(directory, 'authority'));
   const [first, second, third, fourth] = await Promise.all(['1', '2', '3', '4'].map((name) => authority.issue([name])));
   const archive = (number: number, { cert, key }: Certificate): void => {
     writeFileSync(join(directory, `cert${number}.pem`), cert);

@@ -7,7 +7,6 @@ import type { CertificateSource } from '../../api/certificates.ts';
 import type { Certificate } from '../../base/trust/certificate.ts';
 import type { Logger } from '../../base/log.ts';
 import { type CertificateFiles, readCertificate, watchCertificate } from './certificate-files.ts';
-import { authorityFiles, isRoot, openClientAuthority } from './client-authority.ts';
 
 export interface Certificates extends CertificateSource {
   /** A description of the TLS certificate for users, which says what clients can verify with it. */
@@ -38,12 +37,13 @@ const REPLACE = 'restore them from a backup, or remove both, restart the platfor
 export async function openCertificates(options: CertificatesOptions): Promise<Certificates> {
   if (options.files !== undefined) return certificateOfFiles(options.files, 'check --tls-cert and --tls-key', options);
   const directory = join(options.dataDirectory, 'tls');
+  const { authorityFiles, isRoot, openClientAuthority } = await import('./client-authority.ts');
   const own = authorityFiles(directory);
   // Keep using a self-signed certificate in the data directory, because clients may have pinned it.
   if (existsSync(own.certFile) && !isRoot(readCertificate(own, REPLACE).cert)) {
     return certificateOfFiles(own, REPLACE, options);
   }
-  const authority = openClientAuthority(directory, REPLACE);
+  const authority = await openClientAuthority(directory, REPLACE);
   const listeners: (() => void)[] = [];
   const timer = setInterval(() => listeners.forEach((listener) => listener()), RENEWAL_CHECK_MS);
   timer.unref();

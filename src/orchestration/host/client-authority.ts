@@ -19,15 +19,18 @@ const ROOT_NAME = 'Strata';
  * Opens the CA, creating it if necessary. Throws `conflict`, with the hint `next`, if the files are not a matching
  * pair.
  */
-export function openClientAuthority(directory: string, next = 'remove both files'): CertificateAuthority {
+export async function openClientAuthority(
+  directory: string,
+  next = 'remove both files',
+): Promise<CertificateAuthority> {
   const { certFile, keyFile } = authorityFiles(directory);
   if (!existsSync(certFile)) {
-    const { cert, key } = makeRoot(ROOT_NAME);
+    const { cert, key } = await makeRoot(ROOT_NAME);
     makeDirectories(directory, 0o700);
     writeFileDurably(keyFile, key, 0o600);
     writeFileDurably(certFile, cert, 0o644);
   }
-  return new CertificateAuthority(readCertificate({ certFile, keyFile }, next));
+  return CertificateAuthority.of(readCertificate({ certFile, keyFile }, next));
 }
 
 export function authorityFiles(directory: string): CertificateFiles {

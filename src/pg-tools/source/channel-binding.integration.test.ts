@@ -11,7 +11,7 @@ import { openSession } from './source-session.ts';
 test('channel_binding=require accepts only SCRAM over TLS', async () => {
   await using source = await FollowedSource.create();
   await source.postgres.stop();
-  const { cert, key } = await new CertificateAuthority(makeRoot('source')).issue(['127.0.0.1']);
+  const { cert, key } = await (await CertificateAuthority.of(await makeRoot('source'))).issue(['127.0.0.1']);
   const methods = { shop: 'scram-sha-256', postgres: 'trust', template1: 'password' };
   const rules = Object.entries(methods).map(([database, method]) => `host ${database} app 127.0.0.1/32 ${method}\n`);
   const files = { 'server.crt': cert, 'server.key': key, 'pg_hba.conf': `local all all trust\n${rules.join('')}` };

@@ -29,7 +29,7 @@ before(async () => {
 after(() => laptop.destroy());
 
 test('the install command rejects a platform that its certificate authority has not signed', async () => {
-  const stderr = await laptop.fails(1, installCommand(origin, makeRoot('Another platform').cert));
+  const stderr = await laptop.fails(1, installCommand(origin, (await makeRoot('Another platform')).cert));
   assert.match(stderr, /certificate/);
   assert(!existsSync(laptop.package));
 });
@@ -122,7 +122,7 @@ test(
   'behind a reverse proxy with a trusted certificate of its own, the same command works',
   slow(),
   async (context) => {
-    const authority = new CertificateAuthority(makeRoot('Company'));
+    const authority = await CertificateAuthority.of(await makeRoot('Company'));
     const proxy = createServer(await authority.issue([laptop.server]), (socket) => {
       const upstream = connect(platform.httpPort, '127.0.0.1');
       for (const end of [socket, upstream]) end.on('error', () => {});

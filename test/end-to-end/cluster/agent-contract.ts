@@ -162,7 +162,7 @@ async function startLocalAgent(cluster: TestCluster, cleanup: Cleanup) {
   const sharedMemoryDir = makeSharedMemoryDir(dataDirectory, randomBytes(8));
   cleanup.add(() => removeSharedMemoryDir(sharedMemoryDir));
   const tokens = new TimelineCredentials({ fetch: (timelineId) => issuer.timelineTokens(timelineId), identity, log });
-  const certificate = Promise.resolve(makeRoot('compute'));
+  const certificate = makeRoot('compute');
   const agent = await startAgent(
     {
       ...{ dataDirectory, directory, installations, domains: [], log },

@@ -166,7 +166,7 @@ void describe('clients connect through any cluster proxy', slowIf(!hasNamespaces
 
   test("proxies present the operator's certificate, and terminate TLS themselves", async () => {
     const { dataDir, realDataDir } = cluster.hosts.get('control');
-    const authority = openClientAuthority(join(realDataDir, 'operator'));
+    const authority = await openClientAuthority(join(realDataDir, 'operator'));
     const { cert, key } = await authority.issue([`*.${DOMAIN}`]);
     writeFileSync(join(realDataDir, 'own.pem'), cert);
     writeFileSync(join(realDataDir, 'own.key'), key, { mode: 0o600 });

@@ -98,7 +98,7 @@ describe("clients can verify Strata's servers with the CA certificate that Strat
 test("all servers present the operator's certificate, and reload it when it is renewed", async (context) => {
   const directory = mkdtempSync(join(tmpdir(), 'strata-certificate-'));
   context.after(() => rmSync(directory, { recursive: true }));
-  const authority = openClientAuthority(join(directory, 'authority'));
+  const authority = await openClientAuthority(join(directory, 'authority'));
   const files = [join(directory, 'cert.pem'), join(directory, 'key.pem')] as const;
   const write = ({ cert, key }: Certificate): void => {
     writeFileSync(files[0], cert);
@@ -168,7 +168,7 @@ test("all servers present the operator's certificate, and reload it when it is r
     await waitUntil(isShown, 'all show the certificate for the address');
     const [root, other] = [join(directory, 'root.pem'), join(directory, 'other.pem')];
     writeFileSync(root, ca);
-    writeFileSync(other, openClientAuthority(join(directory, 'other')).cert);
+    writeFileSync(other, (await openClientAuthority(join(directory, 'other'))).cert);
     const env = {
       ...process.env,
       ...{ STRATA_API_URL: `https://${address}:${platform.httpPort}`, STRATA_API_KEY: platform.apiKey },

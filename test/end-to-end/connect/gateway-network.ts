@@ -80,7 +80,7 @@ export class GatewayNetwork implements AsyncDisposable {
     { version, binDir }: PostgresBuild = DEFAULT_BUILD,
   ): Promise<GatewayNetwork> {
     const network = new GatewayNetwork(new VanillaPostgres(version, undefined, binDir));
-    const certificates = new CertificateAuthority(makeRoot('clients'));
+    const certificates = await CertificateAuthority.of(await makeRoot('clients'));
     await network.#startPostgres(certificates, settings);
     await network.#startControl(certificates);
     for (const name of ['agent-1', 'agent-2']) await network.#startAgent(name);
@@ -156,7 +156,7 @@ export class GatewayNetwork implements AsyncDisposable {
     const { control, computes } = this.world;
     const issuer = new Issuer({
       secret: randomBytes(32),
-      authority: new CertificateAuthority(makeRoot('roles')),
+      authority: await CertificateAuthority.of(await makeRoot('roles')),
     });
     this.issuer = issuer;
     this.#newGateways = () =>

@@ -46,7 +46,7 @@ describe('a developer on another machine', { skip }, () => {
     project = (await platform.cliJson<{ id: string }[]>(['projects', 'list']))[0]!.id;
     ada = await Developer.create(network.prefix);
     otherRoot = join(ada.home, 'other.pem');
-    writeFileSync(otherRoot, makeRoot('other').cert);
+    writeFileSync(otherRoot, (await makeRoot('other')).cert);
     await platform.psql("CREATE TABLE branch AS SELECT 'shop' AS name, 'secret' AS card");
     await platform.cli(['branches', 'restrict', 'main']);
     await ada.strata('login', await invite(platform, 'ada', origin));

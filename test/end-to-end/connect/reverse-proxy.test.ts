@@ -42,7 +42,7 @@ describe('Strata behind nginx', { skip: noNginx || noPsql }, () => {
     await deployment.restart({ STRATA_TRUSTED_PROXIES: '127.0.0.1', STRATA_PUBLIC_URL: `https://localhost:${port}` });
     do barePort = await freePort();
     while (barePort === port);
-    const authority = openClientAuthority(join(directory, 'ca'));
+    const authority = await openClientAuthority(join(directory, 'ca'));
     const { cert, key } = await authority.issue(['db.example.com', 'localhost']);
     ca = authority.cert;
     writeFileSync(join(directory, 'fullchain.pem'), cert);

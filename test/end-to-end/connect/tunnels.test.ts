@@ -220,7 +220,7 @@ function testTunnels(build: PostgresBuild): void {
     const { gateway, ticket } = await dial();
     const certificateOf = async (role: 'agent' | 'pageserver', node: string) =>
       (await network.issuer.credentials(role, node)).certificate!;
-    const stranger = new CertificateAuthority(makeRoot('stranger'));
+    const stranger = await CertificateAuthority.of(await makeRoot('stranger'));
     const withKey = (key: Buffer): TlsOptions => ({ ciphers: 'TLS_AES_128_GCM_SHA256', pskCallback: () => key });
     for (const [options, isAccepted] of [
       [await certificateOf('agent', AGENT), true],

@@ -137,7 +137,7 @@ function testLifecycle(method: FollowMethod): void {
     await assert.rejects(update(source.url('postgres', 'app', NEW_PASSWORD)), /follows the database shop/);
 
     // The platform must not need the certificate's file or the environment of the command afterwards.
-    const authority = new CertificateAuthority(makeRoot('source'));
+    const authority = await CertificateAuthority.of(await makeRoot('source'));
     const { cert, key } = await authority.issue(['127.0.0.1']);
     const files = { 'server.crt': cert, 'server.key': key, 'root.crt': authority.cert };
     for (const [name, text] of Object.entries(files)) source.postgres.write(name, text);

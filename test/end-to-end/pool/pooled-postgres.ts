@@ -70,7 +70,7 @@ export class PooledPostgres implements AsyncDisposable {
       sendWal: async () => {},
     };
     const directory = postgres.socketDir;
-    const authority = openClientAuthority(directory);
+    const authority = await openClientAuthority(directory);
     const proxy = await startProxy({
       ...poolOptions,
       host: '127.0.0.1',
