@@ -12,6 +12,7 @@ import { addressesOf, type SafekeeperDirectory } from '../api/safekeeper-set.ts'
 import type { Certificate } from '../base/trust/certificate.ts';
 import type { Logger } from '../base/log.ts';
 import type { SharedCpu } from '../base/process/cpu-affinity.ts';
+import { BLOCK_SIZE } from '../postgres/page-size.ts';
 import { adminLoginEnvironment, endpointAdminPassword } from './admin-password.ts';
 import type { ComputeGroup } from './cgroups/cgroups.ts';
 import type { Bases, BaseUse } from './pgdata/bases.ts';
@@ -136,6 +137,7 @@ export function shimEnvironment(
   base: BaseUse | undefined,
 ): Record<string, string> {
   const { pageAddress, relay, processors: cpus, safekeepers, servicePorts = [], cacheBytes } = options.environment;
+  const { buffersBytesMax } = options.tuning;
   const safekeeperPorts = addressesOf(safekeepers.current).map(({ port }) => port);
   return {
     LD_PRELOAD: shimFile,
@@ -150,6 +152,7 @@ export function shimEnvironment(
     STRATA_PARENT_DEATH: '1',
     ...(options.hasOneAutogroup === true ? { STRATA_ONE_AUTOGROUP: '1' } : {}),
     STRATA_MEMORY_LIMIT: options.cgroup.memoryLimitFile,
+    ...(buffersBytesMax === undefined ? {} : { STRATA_BUFFERS_MAX: String(buffersBytesMax / BLOCK_SIZE) }),
     STRATA_WRITE_LIMIT: writeLimitFileOf(options.socketDir),
     STRATA_FILE_COPY: fileCopyFileOf(options.socketDir),
     STRATA_STORAGE_DIR: DISK_PROBE_PATH,

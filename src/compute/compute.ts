@@ -29,11 +29,12 @@ import { BaseCompute } from './base-compute.ts';
 import { adminPasswordOf, type ComputeOptions } from './compute-options.ts';
 import { applyBranchCatalog, type FirstStartResult, moveAllSequences, runFirstStartSteps } from './first-start.ts';
 import { RunningLender } from './lending.ts';
-import { keepCache } from './pgdata/cache.ts';
+import { keepCache, removeSpareWal } from './pgdata/cache.ts';
 import { writeManifest } from './pgdata/cache-manifest.ts';
 import { writePgSettings } from './pgdata/data-directory.ts';
 import { countStart, Stopwatch } from './start-metrics.ts';
-import { dataBytesAt, refreshDataSize } from './data-size.ts';
+import { dataBytesAt, measureData, refreshDataSize } from './data-size.ts';
+import { keepGrowingBuffers } from './tuning/buffer-growth.ts';
 import { EarlierWal } from './wal/earlier-wal.ts';
 import { relationBytes } from './pgdata/page-map.ts';
 import { writtenEnd } from './pgdata/page-cleaning.ts';
@@ -73,7 +74,8 @@ export class Compute extends BaseCompute {
   readonly #wal: WalStream;
   readonly #startLsn: Lsn;
   readonly #earlierWal: EarlierWal | undefined;
-  readonly #dataSize: DataSize | undefined;
+  /** The latest measurement of the branch's data. */
+  #dataSize: DataSize | undefined;
   readonly #instance: StoppedInstance;
   #firstStart: FirstStartResult = {};
   /**
@@ -206,6 +208,7 @@ export class Compute extends BaseCompute {
       log.info({ startLsn: formatLsn(startLsn), term, isKept, ...times.laps }, 'compute is up');
       countStart(times.laps, isKept);
       compute.cleanPages((session, stopping) => writtenEnd(session, () => compute.writtenLsn(stopping)));
+      compute.#growBuffers();
       return compute;
     } catch (error) {
       stop();
@@ -326,6 +329,25 @@ export class Compute extends BaseCompute {
     }
   }
 
+  #growBuffers(): void {
+    const { options, sessions, closing } = this;
+    const growth = {
+      ...{ tuning: options.tuning, sessions, log: options.log },
+      startSize: { bytes: dataBytesAt(this.#dataSize, this.#startLsn), lsn: this.#startLsn },
+      commitLsn: () => this.commitLsn,
+      measure: async () => {
+        const size = await measureData(options);
+        this.#dataSize = size ?? this.#dataSize;
+        return size && this.dataBytesNow(size);
+      },
+      reloadSettings: () => {
+        this.writeSettings();
+        this.postgres.reload();
+      },
+    };
+    void keepGrowingBuffers(growth, closing);
+  }
+
   protected override dataBytesNow(size: DataSize): number {
     return dataBytesAt(size, this.commitLsn);
   }
@@ -396,6 +418,7 @@ export class Compute extends BaseCompute {
       isTooLarge = cacheBytes !== undefined && relationBytes(join(this.instanceDir, 'data')) > cacheBytes * KEPT_SHARE;
       try {
         if (saved !== undefined && !isTooLarge) {
+          await removeSpareWal(this.instanceDir, saved.endLsn);
           sealStamps(this.pageMap);
           const manifestCrc = await writeManifest(this.instanceDir, environment.user);
           keepCache(cacheDir, this.instanceDir, { ...key, ...saved }, manifestCrc);

@@ -3,6 +3,7 @@
  * compute/tuning/. The wake queue admits a compute with the base amount of buffers. A compute gets more only from
  * memory that is free at that moment, so large buffers never make its own wake wait.
  */
+import { readFileSync } from 'node:fs';
 import { dirname } from 'node:path';
 import type { ComputeSpec } from '../../api/control.ts';
 import { BYTES_PER_CU } from '../../api/settings/compute-sizes.ts';
@@ -21,7 +22,10 @@ export interface BufferBudgetOptions {
   readonly diskLimitBytes: number | undefined;
 }
 
+const STRICT_OVERCOMMIT = 2;
+
 export class BufferBudget implements TuningHost {
+  readonly overcommits = readOvercommitMode() !== STRICT_OVERCOMMIT;
   readonly #options: BufferBudgetOptions;
   readonly #tunings = new Set<Tuning>();
 
@@ -76,6 +80,14 @@ export class BufferBudget implements TuningHost {
       otherExtraBytes: extraBytes(false),
       roomBytes: Math.min(limitBytes - reservedBytes, availableBytes - startingBytes(others)) - WAKE_BYTES,
     };
+  }
+}
+
+function readOvercommitMode(): number | undefined {
+  try {
+    return Number(readFileSync('/proc/sys/vm/overcommit_memory', 'latin1'));
+  } catch {
+    return undefined;
   }
 }
 

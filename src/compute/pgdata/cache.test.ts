@@ -1,9 +1,9 @@
 import assert from 'node:assert/strict';
-import { mkdirSync, mkdtempSync, readdirSync, rmSync } from 'node:fs';
+import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { after, test } from 'node:test';
-import { keepCache, newInstance, removeKeptCache, takeCache } from './cache.ts';
+import { keepCache, newInstance, removeKeptCache, removeSpareWal, takeCache } from './cache.ts';
 
 const root = mkdtempSync(join(tmpdir(), 'strata-kept-caches-'));
 after(() => rmSync(root, { recursive: true, force: true }));
@@ -26,4 +26,13 @@ test('removing a kept cache deletes all of it, unless a starting compute already
   assert.deepEqual(readdirSync(old), []);
   assert.equal(readdirSync(running).length, 1);
   assert.notEqual(takeCache(other, key), undefined);
+});
+
+test('a kept cache keeps its WAL, and at most a gigabyte of recycled segments', async () => {
+  const wal = join(root, 'spare', 'data', 'pg_wal');
+  mkdirSync(wal, { recursive: true });
+  const kept = ['000000010000000000000001', '0000000100000000000000F0', '000000010000000100000030', 'summaries'];
+  for (const name of [...kept, '000000010000000100000031']) writeFileSync(join(wal, name), '');
+  await removeSpareWal(join(root, 'spare'), 0xf0_00_00_28);
+  assert.deepEqual(readdirSync(wal).toSorted(), kept);
 });

@@ -30,7 +30,10 @@ import {
 import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { DataSize } from '../../api/pageserver.ts';
-import type { Lsn } from '../../postgres/lsn.ts';
+import { type Lsn, parseWalFileName } from '../../postgres/lsn.ts';
+
+/** The most space that a kept cache spends on WAL segments that Postgres has recycled for later use. */
+const SPARE_WAL_BYTES = 1024 ** 3;
 
 export interface CacheKey {
   readonly timelineId: string;
@@ -97,6 +100,13 @@ export function readCacheMark(cacheDir: string): CacheMark | undefined {
   } catch {
     return undefined;
   }
+}
+
+/** Deletes recycled WAL segments. Bulk work can leave as many as `max_wal_size`, which is several times the data. */
+export async function removeSpareWal(instanceDir: string, endLsn: Lsn): Promise<void> {
+  const directory = join(instanceDir, 'data', 'pg_wal');
+  const isSpare = (name: string): boolean => (parseWalFileName(name)?.startLsn ?? 0) > endLsn + SPARE_WAL_BYTES;
+  for (const name of readdirSync(directory).filter(isSpare)) await rm(join(directory, name));
 }
 
 /**

@@ -8,7 +8,7 @@ const POLL_MS = 10;
 
 /**
  * Reloads Postgres' configuration, and waits until new sessions have it. Resolves to true if any setting needs a
- * restart.
+ * restart. That excludes `shared_buffers`, which differs from the configuration while the buffers grow.
  */
 export async function reloadSettings(reload: () => void, connect: () => Promise<Client>): Promise<boolean> {
   const before = await look(connect);
@@ -28,7 +28,8 @@ async function look(connect: () => Promise<Client>): Promise<{ loaded: string; p
   const client = await connect();
   try {
     const { rows } = await client.query<{ loaded: string; pending: boolean }>(
-      'SELECT pg_conf_load_time()::text AS loaded, EXISTS (SELECT FROM pg_settings WHERE pending_restart) AS pending',
+      `SELECT pg_conf_load_time()::text AS loaded,
+        EXISTS (SELECT FROM pg_settings WHERE pending_restart AND name <> 'shared_buffers') AS pending`,
     );
     return rows[0]!;
   } finally {

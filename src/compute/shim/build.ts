@@ -5,7 +5,7 @@ export const SHIM_SOURCES: NativeSources = {
   title: 'the page shim',
   prefix: 'strata-shim-',
   directory: import.meta.dirname,
-  subdirectories: ['internals', 'lending', 'locks', 'pages', 'privileges', 'routed', 'sessions', 'wal'],
+  subdirectories: ['buffers', 'internals', 'lending', 'locks', 'pages', 'privileges', 'routed', 'sessions', 'wal'],
   // Disable _FORTIFY_SOURCE. It makes the libc headers define `read` and others as inline functions, which the shim
   // could not redefine. The test runner adds the flags of the sanitizers, one per line.
   flags: ['-U_FORTIFY_SOURCE', ...(process.env['STRATA_TEST_SHIM_FLAGS']?.split('\n') ?? [])],

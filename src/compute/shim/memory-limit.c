@@ -19,6 +19,7 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "buffers/buffers.h"
 #include "shim.h"
 
 #define MEGABYTE ((size_t)1 << 20)
@@ -247,6 +248,7 @@ int memory_limit_allocate_segment(int fd, off_t length)
 
 void memory_limit_sleep(void)
 {
+	buffers_follow();
 	if (untrimmed_bytes < TRIM_STEP_BYTES || IsTransactionState())
 		return;
 	untrimmed_bytes = 0;

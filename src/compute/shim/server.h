@@ -11,6 +11,7 @@
 #include <stddef.h>
 #include <stdint.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/types.h>
 
 #include "internals/macros.h"
@@ -57,6 +58,16 @@ static inline int server_major(void)
 	if (major == 0)
 		major = atoi(GetConfigOption("server_version_num", false, false)) / 10000;
 	return major;
+}
+
+/* Returns the BackendType that GetBackendTypeDesc describes as `name`, or -1. The numbers differ between majors. */
+static inline int find_backend_type(const char *name)
+{
+	enum { BACKEND_TYPES_MAX = 64 };
+	for (int type = 0; type < BACKEND_TYPES_MAX; type++)
+		if (GetBackendTypeDesc(type) != NULL && strcmp(GetBackendTypeDesc(type), name) == 0)
+			return type;
+	return -1;
 }
 
 /* Raises a Postgres error. `level` is ERROR or FATAL. */

@@ -4,6 +4,7 @@
  *
  *   pages/          relation files whose pages are fetched on first use, and evicted. Start with wrap.c and pages.c.
  *   lending/        a branch's reads of unchanged pages from the files of its parent's compute
+ *   buffers/        shared buffers that grow while Postgres runs
  *   wal/            flushes, waits for the quorum, the primary's lease, logical decoding, and disk space limits
  *   sessions/       sockets that the proxy hands off, pooled sessions, and the fence of a shard
  *   privileges/     what owners may do without being superusers, and how the platform drops privileges for user code
@@ -13,6 +14,7 @@
  *   interrupt.c     a cancel, a timeout or a termination ends a wait for storage
  *   memory.c        shared memory that ends with the server
  *   memory-limit.c  fails queries that exceed the compute's memory limit
+ *   zeros.c         large relation files grow without writes of zeros
  */
 #ifndef STRATA_SHIM_H
 #define STRATA_SHIM_H
@@ -193,14 +195,22 @@ void memory_limit_load(void);
  */
 int memory_limit_allocate_segment(int fd, off_t length);
 /*
- * Call before this process waits. Between transactions, it releases the process's free heap memory to the kernel, so
- * that other processes can use it.
+ * Call before this process waits. It adopts new shared buffers. Between transactions, it also releases the process's
+ * free heap memory to the kernel, so that other processes can use it.
  */
 void memory_limit_sleep(void);
 /* Builds the hint for an out-of-memory error. Returns false if the compute's memory limit did not cause the error. */
 bool memory_limit_hint(char *hint, size_t size);
 /* Returns true if the agent has told this process to end because the host is short of memory. */
 bool memory_limit_is_ended(void);
+
+/* --- zeros.c --- */
+
+/*
+ * Replaces a write that appends only zeros to a large file. Returns false if the caller must write the bytes. No other
+ * process may write that range meanwhile.
+ */
+bool zeros_allocate(int fd, const uint8_t *bytes, size_t length, off_t offset);
 
 /* --- probe.c --- */
 

@@ -60,7 +60,7 @@ test('a compute gets only the base amount of buffers when the budget or the memo
 });
 
 test('the WAL size follows the buffers within the disk space, and maintenance memory fits into /dev/shm', () => {
-  assert.deepEqual([walBytesOf(128 * MB, HOST), walBytesOf(4 * GB, HOST)], [GB, 4 * GB]);
+  assert.deepEqual([walBytesOf(128 * MB, HOST), walBytesOf(2 * GB, HOST)], [GB, 8 * GB]);
   assert.equal(walBytesOf(4 * GB, { ...HOST, diskBytes: 16 * GB }), 2 * GB);
   const megabytes = [MAIN, BRANCH, sized(0.25), sized(1)].map((demand) => maintenanceBytesOf(demand, HOST) / MB);
   assert.deepEqual(megabytes, [1024, 256, 64, 256]);

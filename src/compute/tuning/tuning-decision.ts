@@ -47,7 +47,7 @@ const MB = 1024 ** 2;
 const GB = 1024 * MB;
 /** The memory of a size that does not count for its buffers. The smallest size thus gets the base. */
 const SIZE_OVERHEAD_BYTES = 512 * MB;
-const DATA_BUFFERS_BYTES_MAX = { production: 8 * GB, other: 512 * MB };
+export const DATA_BUFFERS_BYTES_MAX = { production: 8 * GB, other: 512 * MB };
 /** Production gets room to grow. Other branches mostly read pages that they share in the kernel's page cache. */
 const DATA_FACTOR = { production: 1.25, other: 0.25 };
 /** The budget for extra buffers, as a part of the memory limit. */
@@ -86,11 +86,11 @@ export function grantedBuffers(demand: Demand, { limitBytes }: Host, occupancy: 
 }
 
 /**
- * Returns `max_wal_size`. A checkpoint writes no full page images here, so it costs only the writing of the dirty
- * buffers. WAL as large as the buffers keeps that cost constant, and bulk work then leaves about half of them dirty.
+ * Returns `max_wal_size`. A checkpoint shortens no recovery here, and its writes compete with the WAL for the disk.
+ * Postgres starts one after about half of this size, so it writes at most one byte for two bytes of WAL.
  */
 export function walBytesOf(buffersBytes: number, { diskBytes }: Host): number {
-  return Math.max(GB, roundDown(Math.min(buffersBytes, 16 * GB, diskBytes / 8)));
+  return Math.max(GB, roundDown(Math.min(4 * buffersBytes, 16 * GB, diskBytes / 8)));
 }
 
 /** Returns `maintenance_work_mem`. A parallel index build or vacuum can allocate all of it as one shared segment. */

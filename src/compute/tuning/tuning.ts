@@ -1,6 +1,7 @@
 /**
- * The memory settings of one compute, and their origins. Shared buffers, the WAL size and the number of worker
- * processes are fixed at the start. The others follow a change of the size limits, with a reload.
+ * The memory settings of one compute, and their origins. Production's shared buffers and WAL size can grow with its
+ * data (buffer-growth.ts). Otherwise, they are fixed at the start, like the number of worker processes. The other
+ * settings follow a change of the size limits, with a reload.
  */
 import type { ComputeSpec } from '../../api/control.ts';
 import { MIN_CU } from '../../api/settings/compute-sizes.ts';
@@ -9,6 +10,7 @@ import { BASE_BUFFERS_BYTES, parseBuffers } from '../../api/settings/shared-buff
 import { formatBytes } from '../../base/format.ts';
 import {
   cacheBytesOf,
+  DATA_BUFFERS_BYTES_MAX,
   type Demand,
   grantedBuffers,
   type Host,
@@ -21,6 +23,8 @@ import {
 } from './tuning-decision.ts';
 
 export interface TuningHost {
+  /** False if the kernel counts all mapped memory as used, so that buffers can have no room to grow. */
+  readonly overcommits: boolean;
   describe(spec: ComputeSpec): Host;
   /** Leaves out what `tuning` itself holds. */
   occupancy(tuning: Tuning): Occupancy;
@@ -39,6 +43,8 @@ export class Tuning {
   readonly #isForTests: boolean;
   #size: SizeRange | undefined;
   #start: Start | undefined;
+  #beforeGrowth: Start | undefined;
+  #hasRoomToGrow: boolean;
 
   /** A platform for tests keeps its small settings, unless a user sets `shared_buffers`. */
   constructor(spec: ComputeSpec, host: TuningHost, isForTests: boolean) {
@@ -47,6 +53,9 @@ export class Tuning {
     this.#host = host;
     this.#isForTests = isForTests;
     this.#size = sizeRangeOf(spec.leastCu, spec.greatestCu);
+    const isPrimary = spec.readOnly === undefined;
+    const isChosen = spec.pgSettings?.['shared_buffers'] !== undefined;
+    this.#hasRoomToGrow = isPrimary && !isChosen && this.#isSizedByData && host.overcommits;
   }
 
   /** Whether the size of the branch's data can matter, at this start or a later one. */
@@ -58,6 +67,11 @@ export class Tuning {
     return this.#start?.buffersBytes ?? BASE_BUFFERS_BYTES;
   }
 
+  /** The size to which the running Postgres could grow its buffers. Undefined if it cannot grow them. */
+  get buffersBytesMax(): number | undefined {
+    return this.#hasRoomToGrow ? DATA_BUFFERS_BYTES_MAX.production : undefined;
+  }
+
   /** Chooses the shared buffers, which count against the host's budget from now on. Replaces an earlier choice. */
   begin(dataBytes: number): void {
     const chosenBytes = this.spec.isTuned && parseBuffers(this.spec.pgSettings?.['shared_buffers']);
@@ -66,7 +80,25 @@ export class Tuning {
     const host = this.#host.describe(this.spec);
     let buffersBytes = this.spec.isTuned ? wantedBuffers(demand) : BASE_BUFFERS_BYTES;
     if (buffersBytes > BASE_BUFFERS_BYTES) buffersBytes = grantedBuffers(demand, host, this.#host.occupancy(this));
-    this.#start = { demand, host, buffersBytes };
+    this.#start = this.#beforeGrowth = { demand, host, buffersBytes };
+  }
+
+  /** Raises `buffersBytes` to what the data calls for. Returns false if the host has no room for all of that. */
+  grow(dataBytes: number): boolean {
+    if (!this.#isGrowing || this.#start === undefined) return true;
+    const demand = { ...this.#start.demand, dataBytes };
+    const wantedBytes = wantedBuffers(demand);
+    if (wantedBytes <= this.buffersBytes) return true;
+    const host = this.#host.describe(this.spec);
+    const grantedBytes = grantedBuffers(demand, host, this.#host.occupancy(this));
+    if (grantedBytes > this.buffersBytes) this.#start = { demand, host, buffersBytes: grantedBytes };
+    return grantedBytes === wantedBytes;
+  }
+
+  /** Call if Postgres cannot grow its buffers after all. */
+  endGrowth(): void {
+    this.#hasRoomToGrow = false;
+    this.#start = this.#beforeGrowth;
   }
 
   /** Returns true if the new size limits change a setting. */
@@ -103,6 +135,14 @@ export class Tuning {
     });
   }
 
+  get #isSizedByData(): boolean {
+    return this.followsData && this.isProduction && this.#size === undefined;
+  }
+
+  get #isGrowing(): boolean {
+    return this.#hasRoomToGrow && this.#isSizedByData;
+  }
+
   #describeBuffers(
     { demand, buffersBytes }: Start,
     dataBytes = demand.dataBytes,
@@ -111,6 +151,11 @@ export class Tuning {
     const source = demand.chosenBytes === undefined ? (demand.size === undefined ? 'data' : 'size') : 'user';
     const wantedBytes = wantedBuffers(demand);
     const nextBytes = wantedBuffers({ ...demand, size: this.#size, isProduction: this.isProduction, dataBytes });
+    if (this.#isGrowing) {
+      const grantedBytes = grantedBuffers({ ...demand, dataBytes }, this.#start!.host, this.#host.occupancy(this));
+      const hasRoom = Math.max(buffersBytes, grantedBytes) >= nextBytes;
+      return hasRoom ? { source } : { source, note: `the host has no room for ${formatMemory(nextBytes)}` };
+    }
     // Data always grows a little, which is no reason for a restart.
     const isDue = source === 'data' && !this.#size ? nextBytes >= 2 * wantedBytes : nextBytes !== wantedBytes;
     const next = formatMemory(nextBytes);

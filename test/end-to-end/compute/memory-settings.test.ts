@@ -25,19 +25,22 @@ async function reservedMegabytes(): Promise<number> {
   return ((await platform.api('GET', '/compute_resources')).body as ComputeResources).memory.reserved_size / MB;
 }
 
-test('an endpoint without a size gets buffers for its data at the next start, and reserves them', async () => {
+test("production's buffers grow with its data while a transaction stays open, and are reserved", async () => {
   assert.equal(await buffers(), '128MB');
   assert.equal(await reservedMegabytes(), 176);
-  // Each row fills a page, which gives 160 MB of data with little WAL.
-  await platform.psql(`CREATE TABLE wide WITH (fillfactor = 10, autovacuum_enabled = off) AS
-    SELECT repeat('x', 900) AS body FROM generate_series(1, 20000)`);
-  await waitUntil(async () => /^changes to 256MB at/.test((await buffersOf()).note ?? ''), 'the growth is shown');
-  assert.equal((await buffersOf()).next_value, '256MB');
-  const doctor = async () => (await platform.cli(['doctor'])).stdout;
-  const advice = /^note: branch main .* is 128MB, but the data now calls for 256MB; .* run "strata (.+)"/m;
-  await platform.cli(advice.exec(await doctor())![1]!.split(' '));
-  assert.equal(await buffers(), '256MB');
-  assert.doesNotMatch(await doctor(), /shared_buffers/);
+  const session = await platform.connect();
+  await session.query('BEGIN; SELECT pg_current_xact_id()');
+  // Each row fills a page, which gives 130 MB of data with little WAL.
+  await platform.psql(`CREATE TABLE wide (body text) WITH (fillfactor = 10, autovacuum_enabled = off);
+    INSERT INTO wide SELECT repeat('x', 400) FROM generate_series(1, 16500)`);
+  const shown = async () => (await session.query<{ shared_buffers: string }>('SHOW shared_buffers')).rows[0]!;
+  await waitUntil(async () => (await shown()).shared_buffers === '256MB', 'the buffers have grown');
+  await session.query('COMMIT');
+  // A reload must not take the new buffers for a setting that needs a restart.
+  await set('main', 'work_mem=5MB');
+  assert.deepEqual(await shown(), { shared_buffers: '256MB' });
+  await session.end();
+  assert.doesNotMatch((await platform.cli(['doctor'])).stdout, /shared_buffers/);
   assert.equal(await reservedMegabytes(), 312);
   const { compute_settings: settings } = await endpoint();
   assert.deepEqual(settings![0], { name: 'shared_buffers', value: '256MB', source: 'data' });
@@ -135,23 +138,26 @@ test('a user sets shared_buffers within the size and the host, which restarts th
 });
 
 test(
-  'an import restarts a new project with buffers for its data, and only advises an existing branch',
+  'a branch that has become production gets advice to restart, because its buffers cannot grow',
   slow(),
   async () => {
-    await platform.psql(
-      `DROP TABLE IF EXISTS wide; CREATE TABLE full_pages AS SELECT repeat('x', 1000) FROM generate_series(1, 120000)`,
-    );
-    const source = platform.connectionString;
-    const created = await platform.cliJson<{ connection_uri: string }>(['import', source, '--name', 'imported']);
-    assert.equal(await buffers(created.connection_uri), '256MB');
-    assert.equal(await platform.psql('SELECT count(*) FROM full_pages', created.connection_uri), '120000');
-
-    await platform.cli(['projects', 'create', '--name', 'existing']);
-    const { stdout: uri } = await platform.cli(['connection-string', '--project', 'existing']);
-    const session = await platform.connect(uri.trim());
-    const { stderr } = await platform.cli(['import', source, '--project', 'existing']);
-    assert.match(stderr, /^note: shared_buffers is 128MB, but the data now calls for 256MB/m);
-    assert.deepEqual((await session.query('SHOW shared_buffers')).rows, [{ shared_buffers: '128MB' }]);
-    await session.end();
+    await platform.cli(['branches', 'create', 'later']);
+    const uri = (await platform.cli(['connection-string', 'later'])).stdout.trim();
+    assert.equal(await buffers(uri), '128MB');
+    await platform.cli(['branches', 'protect', 'later']);
+    assert.equal((await buffersOf('later')).next_value, '256MB');
+    const advice = /^note: branch later .* is 128MB, but the data now calls for 256MB; .* run "strata (.+)"/m;
+    await platform.cli(advice.exec((await platform.cli(['doctor'])).stdout)![1]!.split(' '));
+    assert.equal(await buffers(uri), '256MB');
   },
 );
+
+test('an import into a new project ends with buffers for its data', slow(), async () => {
+  await platform.psql(
+    `DROP TABLE wide; CREATE TABLE full_pages AS SELECT repeat('x', 1000) FROM generate_series(1, 120000)`,
+  );
+  const source = platform.connectionString;
+  const created = await platform.cliJson<{ connection_uri: string }>(['import', source, '--name', 'imported']);
+  await waitUntil(async () => (await buffers(created.connection_uri)) !== '128MB', 'the buffers have grown');
+  assert.equal(await platform.psql('SELECT count(*) FROM full_pages', created.connection_uri), '120000');
+});

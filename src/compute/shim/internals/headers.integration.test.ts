@@ -75,11 +75,18 @@ test('layouts.h and symbols.h hold only declaration macros, with no unexpected U
   assert.deepEqual(tables.match(/(?<!\* {3})UNCHECKED\(.*/g), [
     'UNCHECKED(VARYING(READ_CRITICAL_SECTIONS, BY_MAJOR(0, 0, 0, 1, 1)))',
     'UNCHECKED(STRUCT(RelIdCacheEnt,',
+    'UNCHECKED(STRUCT(AllocBlockData,',
+    'UNCHECKED(STRUCT(AllocSetContext,',
+    'UNCHECKED(CONSTANT(HASH_SEGSIZE, 256) CONSTANT(NUM_FREELISTS, 32))',
+    'UNCHECKED(WHOLE_STRUCT(FreeListData,',
+    'UNCHECKED(STRUCT(HASHHDR,',
+    'UNCHECKED(STRUCT(HTAB,',
     'UNCHECKED(WHOLE_STRUCT(SeqTableData,',
     'UNCHECKED(STRUCT(GUCHashEntry,',
     'UNCHECKED(FUNCTION(void, SetAuthenticatedUserId, (Oid role, bool is_superuser)))',
     'UNCHECKED(VARIABLE(void *, binary_upgrade_next_attribute_versions))',
     'UNCHECKED(FUNCTION(bool, ConditionalLockDatabaseObject, (Oid catalog, Oid object, uint16_t part, int mode)))',
+    'UNCHECKED(FUNCTION(bool, ReadRecentBuffer, (RelFileLocator file, int fork, uint32_t block, int buffer)))',
   ]);
 });
 

@@ -517,8 +517,10 @@ CONSTANT(SUBXACT_EVENT_ABORT_SUB, 2)
 /* smgrGetPendingDeletes returns an array with three OIDs per relation: its tablespace, database and file number. */
 BEFORE(16, ASSUME(sizeof(RelFileNode) == 12 && offsetof(RelFileNode, dbNode) == 4 &&
                   offsetof(RelFileNode, relNode) == 8))
-SINCE(16, ASSUME(sizeof(RelFileLocator) == 12 && offsetof(RelFileLocator, dbOid) == 4 &&
-                 offsetof(RelFileLocator, relNumber) == 8))
+SINCE(16, WHOLE_STRUCT(RelFileLocator,
+	FIELD(Oid, spcOid)
+	FIELD(Oid, dbOid)
+	FIELD(Oid, relNumber)))
 CALLBACK(void, XactCallback, (int event, void *argument))
 CALLBACK(void, SubXactCallback, (int event, uint32_t id, uint32_t parent, void *argument))
 
@@ -591,7 +593,7 @@ STRUCT(LockStmt,
 
 /* --- Memory contexts and hash tables: nodes/memnodes.h, utils/hsearch.h --- */
 
-STRUCT(MemoryContextData,
+WHOLE_STRUCT(MemoryContextData,
 	FIELD(int, type)
 	FIELD(bool, isReset)
 	FIELD(bool, allowInCritSection)
@@ -602,7 +604,17 @@ STRUCT(MemoryContextData,
 	FIELD(MemoryContextData *, prevchild)
 	FIELD(MemoryContextData *, nextchild)
 	FIELD(const char *, name)
-	FIELD(const char *, ident))
+	FIELD(const char *, ident)
+	FIELD(void *, reset_cbs))
+/* utils/mmgr/aset.c defines these two. */
+UNCHECKED(STRUCT(AllocBlockData,
+	FIELD(void *, aset)
+	FIELD(AllocBlockData *, prev)
+	FIELD(AllocBlockData *, next)
+	FIELD(char *, freeptr)))
+UNCHECKED(STRUCT(AllocSetContext,
+	FIELD(MemoryContextData, header)
+	FIELD(AllocBlockData *, blocks)))
 
 CONSTANT(HASH_FIND, 0)
 CONSTANT(HASH_ENTER, 1)
@@ -614,6 +626,29 @@ STORAGE(HASH_SEQ_STATUS, 64)
 STORAGE(HASHCTL, 96)
 OFFSET(HASHCTL, size_t, keysize, BY_MAJOR(32, 32, 32, 32, 8))
 OFFSET(HASHCTL, size_t, entrysize, BY_MAJOR(40, 40, 40, 40, 16))
+WHOLE_STRUCT(HASHELEMENT,
+	FIELD(HASHELEMENT *, link)
+	FIELD(uint32_t, hashvalue))
+/* utils/hash/dynahash.c defines these. lookup-table.c checks them against a table with known contents. */
+UNCHECKED(CONSTANT(HASH_SEGSIZE, 256) CONSTANT(NUM_FREELISTS, 32))
+UNCHECKED(WHOLE_STRUCT(FreeListData,
+	FIELD(int, mutex)
+	FIELD(int64_t, nentries)
+	FIELD(HASHELEMENT *, freeList)))
+UNCHECKED(STRUCT(HASHHDR,
+	FIELD(FreeListData[NUM_FREELISTS], freeList)
+	FIELD(int64_t, dsize)
+	FIELD(int64_t, nsegs)
+	FIELD(uint32_t, max_bucket)
+	FIELD(uint32_t, high_mask)
+	FIELD(uint32_t, low_mask)
+	FIELD(size_t, keysize)
+	FIELD(size_t, entrysize)
+	FIELD(int64_t, num_partitions)))
+UNCHECKED(STRUCT(HTAB,
+	FIELD(HASHHDR *, hctl)
+	FIELD(HASHELEMENT ***, dir)
+	FIELD(HashValueFunc, hash)))
 
 /*
  * The name that Postgres gives to every hash table's memory context, and the names of its internal hash tables that
@@ -701,6 +736,7 @@ UNCHECKED(STRUCT(GUCHashEntry,
 
 /* The strings that GetBackendTypeDesc returns for these process types. */
 PRIVATE_NAME(BACKGROUND_WORKER, "background worker")
+PRIVATE_NAME(CHECKPOINTER, "checkpointer")
 PRIVATE_NAME(WAL_RECEIVER, "walreceiver")
 PRIVATE_NAME(AUTOVACUUM_WORKER, "autovacuum worker")
 CONSTANT(STATEMENT_TIMEOUT, 3)
@@ -809,12 +845,32 @@ DERIVED(BUFFER_HEADER_BYTES, 64, sizeof(BufferDescPadded))
  * the low half of a u64.
  */
 DERIVED(BUFFER_STATE_OFFSET, 24, offsetof(BufferDesc, state))
+OFFSET(BufferDesc, int, buf_id, 20)
+BEFORE(19,
+	OFFSET(BufferDesc, int, freeNext, 32)
+	CONSTANT(FREENEXT_NOT_IN_LIST, -2))
+DERIVED(BUFFER_TAG_BYTES, 20, sizeof(BufferTag))
+DERIVED(BUFFER_LOOKUP_BYTES, 24, sizeof(BufferTag) + sizeof(int))
+DERIVED(BUFFER_CONDITION_BYTES, 16, sizeof(ConditionVariableMinimallyPadded))
+DERIVED(CHECKPOINT_ITEM_BYTES, 20, sizeof(CkptSortItem))
+PRIVATE_NAME(BUFFER_LOOKUP_TABLE, "Shared Buffer Lookup Table")
+CONSTANT(BUF_REFCOUNT_ONE, 1)
 CONSTANT(BUF_USAGECOUNT_SHIFT, 18)
 CONSTANT(BUF_USAGECOUNT_MASK, 15 << 18)
+CONSTANT(BM_LOCKED, 1 << 22)
 CONSTANT(BM_DIRTY, 1 << 23)
 CONSTANT(BM_TAG_VALID, 1 << 25)
 CONSTANT(DELAY_CHKPT_START, 1)
 CONSTANT(DELAY_CHKPT_COMPLETE, 2)
+
+/* --- The locks of the buffers' lookup table: storage/lwlock.h --- */
+
+OFFSET(LWLock, uint16_t, tranche, 0)
+CONSTANT(LWLOCK_PADDED_SIZE, 128)
+CONSTANT(LW_EXCLUSIVE, 0)
+CONSTANT(PG_WAIT_LWLOCK, 0x01000000)
+CONSTANT(NUM_BUFFER_PARTITIONS, 128)
+PRIVATE_NAME(BUFFER_MAPPING_LOCKS, "BufferMapping")
 
 /* --- Pages, for hints.c: bufpage.h, htup_details.h, nbtree.h, hash.h, gist.h --- */
 

@@ -11,7 +11,6 @@
 #include "../shim.h"
 
 #define NEXT_STEP "use an unmodified build of Postgres %d to %d (--pg-bin-dir), or upgrade Strata"
-#define BACKEND_TYPES_MAX 64
 
 static const char *current_probe;
 
@@ -120,15 +119,10 @@ static bool probe_named_statements(void)
 	return equals(load->filename, "l") && equals(extension->extname, "e") && equals(trigger->trigname, "t");
 }
 
-static bool has_backend_type(const char *name)
+static bool probe_backend_types(void)
 {
-	for (int type = 0; type < BACKEND_TYPES_MAX; type++)
-		if (equals(GetBackendTypeDesc(type), name))
-			return true;
-	return false;
+	return find_backend_type(BACKGROUND_WORKER) >= 0 && find_backend_type(WAL_RECEIVER) >= 0;
 }
-
-static bool probe_backend_types(void) { return has_backend_type(BACKGROUND_WORKER) && has_backend_type(WAL_RECEIVER); }
 
 static bool probe_hash_tables(void)
 {

@@ -48,6 +48,7 @@
 #include <sys/prctl.h>
 #include <unistd.h>
 
+#include "../buffers/buffers.h"
 #include "../lending/lending.h"
 #include "../privileges/privileges.h"
 #include "../sessions/hooks.h"
@@ -768,6 +769,7 @@ __attribute__((constructor)) static void load(void)
 	disk_load();
 	flush_load();
 	stamps_hook();
+	buffers_load();
 	lease_load();
 	local_commit_load();
 	memory_limit_load();

@@ -8,6 +8,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "../buffers/buffers.h"
 #include "../lending/lending.h"
 #include "../privileges/privileges.h"
 #include "../sessions/hooks.h"
@@ -188,6 +189,8 @@ EXPORT int rename(const char *from, const char *to)
 EXPORT FILE *fopen(const char *path, const char *mode)
 {
 	ready();
+	/* The postmaster compares its number of buffers with the configuration file that it opens here. */
+	buffers_follow();
 	if (question_is(path))
 		return question_open(path);
 	if (clean_is_command(path))

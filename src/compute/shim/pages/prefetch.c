@@ -6,6 +6,7 @@
  *   LOAD 'strata: list buffers'                                lists the pages for a new branch to prefetch (warm.c)
  *   LOAD 'strata: write idle buffers LSN'                      prepares to lend pages to a new branch (stamps.c)
  *   LOAD 'strata: stamp dirty buffers'                         completes that preparation
+ *   LOAD 'strata: grow buffers COUNT'                          adds shared buffers (buffers/pool.c)
  *
  * Prefetching is advisory: a missing file or a failed fetch is not an error. The commands are recognized only as
  * top-level statements of the platform's superuser.
@@ -16,6 +17,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "../buffers/buffers.h"
 #include "../lending/lending.h"
 #include "../server.h"
 #include "pages.h"
@@ -25,6 +27,7 @@
 #define LIST_BUFFERS "LOAD 'strata: list buffers'"
 #define WRITE_BUFFERS "LOAD 'strata: write idle buffers "
 #define STAMP_BUFFERS "LOAD 'strata: stamp dirty buffers'"
+#define GROW_BUFFERS "LOAD 'strata: grow buffers "
 
 static ProcessUtility_hook_type next;
 
@@ -85,6 +88,8 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 		stamps_write_idle_buffers(strtoull(query + strlen(WRITE_BUFFERS), NULL, 10));
 	else if (is_command && strcmp(query, STAMP_BUFFERS) == 0)
 		stamps_note_dirty_buffers();
+	else if (is_command && strncmp(query, GROW_BUFFERS, strlen(GROW_BUFFERS)) == 0)
+		buffers_grow(atoi(query + strlen(GROW_BUFFERS)));
 	else
 		next(planned, query, read_only, context, parameters, environment, receiver, completion);
 }

@@ -20,6 +20,7 @@
 #include <sys/sendfile.h>
 #include <unistd.h>
 
+#include "../buffers/buffers.h"
 #include "../lending/lending.h"
 #include "../privileges/privileges.h"
 #include "../sessions/hooks.h"
@@ -215,7 +216,7 @@ EXPORT int close(int fd)
 {
 	ready();
 	/* Protect the shim's own descriptors from code that closes every descriptor number. */
-	if ((fd >= 0 && fd == wire_fd()) || base_owns_fd(fd)) {
+	if ((fd >= 0 && fd == wire_fd()) || base_owns_fd(fd) || processes_own_fd(fd)) {
 		errno = EBADF;
 		return -1;
 	}
@@ -352,6 +353,7 @@ static ssize_t read_relation(int fd, const struct iovec *parts, int count, off_t
 EXPORT ssize_t pread(int fd, void *to, size_t length, off_t offset)
 {
 	ready();
+	buffers_follow();
 	if (tracked(fd) != NULL)
 		return read_relation(fd, &(struct iovec){to, length}, 1, offset);
 	return decoding_before_read(fd, offset, length) != 0 ? -1 : real.pread(fd, to, length, offset);
@@ -361,6 +363,7 @@ ssize_t pread64(int fd, void *to, size_t length, off_t offset) EXPORT_ALIAS("pre
 EXPORT ssize_t preadv(int fd, const struct iovec *parts, int count, off_t offset)
 {
 	ready();
+	buffers_follow();
 	return tracked(fd) != NULL ? read_relation(fd, parts, count, offset) : real.preadv(fd, parts, count, offset);
 }
 ssize_t preadv64(int fd, const struct iovec *parts, int count, off_t offset) EXPORT_ALIAS("preadv");
@@ -468,6 +471,7 @@ EXPORT ssize_t write(int fd, const void *from, size_t length)
 EXPORT ssize_t pwrite(int fd, const void *from, size_t length, off_t offset)
 {
 	ready();
+	buffers_follow();
 	if (base_absorbs_write(fd, from, length, offset))
 		return (ssize_t)length;
 	if (!disk_may_write(fd, offset))
@@ -481,6 +485,7 @@ ssize_t pwrite64(int fd, const void *from, size_t length, off_t offset) EXPORT_A
 EXPORT ssize_t pwritev(int fd, const struct iovec *parts, int count, off_t offset)
 {
 	ready();
+	buffers_follow();
 	if (!disk_may_write(fd, offset))
 		return -1;
 	if (tracked(fd) == NULL)

@@ -28,6 +28,7 @@
 #include <sys/socket.h>
 #include <unistd.h>
 
+#include "../buffers/buffers.h"
 #include "hooks.h"
 
 #define LENGTH_BYTES 4
@@ -272,6 +273,7 @@ static _Noreturn void run_tunnel(struct tunnel *tunnel)
 	sigemptyset(&timeouts);
 	sigaddset(&timeouts, SIGALRM);
 	sigprocmask(SIG_BLOCK, &timeouts, NULL);
+	processes_leave();
 	for (;;) {
 		tunnel->client_events = tunnel->proxy_events = 0;
 		bool has_forwarded = forward(tunnel);

@@ -105,6 +105,7 @@
 #include "utils/syscache.h"
 #include "utils/timeout.h"
 #include "utils/timestamp.h"
+#include "utils/wait_event.h"
 #if PG_MAJORVERSION_NUM < 16
 #include "commands/variable.h"
 #else

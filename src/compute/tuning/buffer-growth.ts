@@ -1,0 +1,71 @@
+/** Grows the shared buffers of a running primary with its data (shim/buffers/). No session notices that. */
+import { setTimeout as sleep } from 'node:timers/promises';
+import { DatabaseError } from 'pg';
+import type { DataSize } from '../../api/pageserver.ts';
+import type { Logger } from '../../base/log.ts';
+import type { Lsn } from '../../postgres/lsn.ts';
+import { BLOCK_SIZE } from '../../postgres/page-size.ts';
+import { ADMIN_DATABASE } from '../admin/admin.ts';
+import type { AdminSessions } from '../admin/admin-sessions.ts';
+import type { Tuning } from './tuning.ts';
+
+export interface BufferGrowthOptions {
+  readonly tuning: Tuning;
+  readonly sessions: AdminSessions;
+  /** The size of the data at the start, and the end of the WAL then. */
+  readonly startSize: DataSize;
+  readonly commitLsn: () => Lsn;
+  /** Resolves to the present size of the data, or to undefined if storage does not respond. */
+  readonly measure: () => Promise<number | undefined>;
+  /** Gives Postgres the settings that follow the buffers. */
+  readonly reloadSettings: () => void;
+  readonly log: Logger;
+}
+
+const INTERVAL_MS = 500;
+/** The pause after a failure, or if the host has no room. */
+const RETRY_MS = 10_000;
+/** The data is measured again after this much WAL. */
+const MEASURE_BYTES = 1024 ** 2;
+/** The WAL of so much more time counts as data already, so that a load does not fill the buffers before they grow. */
+const AHEAD_MS = 2_000;
+const FEATURE_NOT_SUPPORTED = '0A000';
+/** A process of Postgres is busy, and the next attempt continues the growth. */
+const LOCK_NOT_AVAILABLE = '55P03';
+
+/** Runs until `signal` is aborted, or until the buffers cannot grow. Never rejects. */
+export async function keepGrowingBuffers(options: BufferGrowthOptions, signal: AbortSignal): Promise<void> {
+  const { tuning, commitLsn, log } = options;
+  let size = options.startSize;
+  let usableBytes = tuning.buffersBytes;
+  let lsn = commitLsn();
+  let pauseMs = INTERVAL_MS;
+  while (tuning.buffersBytesMax !== undefined && (await sleep(pauseMs, true, { signal, ref: false }).catch(() => {}))) {
+    const aheadBytes = ((commitLsn() - lsn) * AHEAD_MS) / pauseMs;
+    lsn = commitLsn();
+    const bytes = lsn - size.lsn < MEASURE_BYTES ? undefined : await options.measure();
+    if (bytes !== undefined) size = { bytes, lsn };
+    pauseMs = tuning.grow(size.bytes + aheadBytes) ? INTERVAL_MS : RETRY_MS;
+    const { buffersBytes } = tuning;
+    if (buffersBytes === usableBytes || signal.aborted) continue;
+    try {
+      await growTo(options.sessions, buffersBytes);
+      usableBytes = buffersBytes;
+      if (!signal.aborted) options.reloadSettings();
+      log.info({ buffersBytes }, 'shared buffers have grown');
+    } catch (error) {
+      const code = error instanceof DatabaseError ? error.code : undefined;
+      if (code === FEATURE_NOT_SUPPORTED) tuning.endGrowth();
+      pauseMs = code === LOCK_NOT_AVAILABLE ? INTERVAL_MS : RETRY_MS;
+      if (code !== LOCK_NOT_AVAILABLE && !signal.aborted) log.warn({ err: error }, 'could not grow the shared buffers');
+    }
+  }
+}
+
+function growTo(sessions: AdminSessions, bytes: number): Promise<void> {
+  return sessions.visit(ADMIN_DATABASE, async (client) => {
+    // Users read Postgres' log, and an attempt that must be repeated is no error for them.
+    await client.query('SET log_min_messages = fatal');
+    await client.query(`LOAD 'strata: grow buffers ${bytes / BLOCK_SIZE}'`);
+  });
+}
