@@ -437,7 +437,6 @@ FUNCTION(bool, LWLockAcquire, (void *lock, int mode))
 FUNCTION(void, LWLockRelease, (void *lock))
 /* The header check cannot compare a structure that is passed by value. */
 UNCHECKED(FUNCTION(bool, ReadRecentBuffer, (RelFileLocator file, int fork, uint32_t block, int buffer)))
-FUNCTION(void, FlushDatabaseBuffers, (Oid database))
 FUNCTION(bool, ConditionalLockBuffer, (int buffer))
 FUNCTION(void, FlushOneBuffer, (int buffer))
 FUNCTION(void, UnlockReleaseBuffer, (int buffer))

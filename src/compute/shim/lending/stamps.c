@@ -186,23 +186,34 @@ static bool read_dirty_tag(int buffer, uint32_t tag[5])
 	return true;
 }
 
-/* Returns the lowest OID above `after` of a database with dirty buffers, or 0. */
-static Oid next_dirty_database(Oid after)
+/* A buffer that is in use stays dirty. */
+static void write_buffer(int buffer, const uint32_t tag[5])
 {
-	Oid next = 0;
-	uint32_t tag[5];
-	for (int i = 0; i < NBuffers; i++)
-		if (read_dirty_tag(i, tag) && tag[1] > after && (next == 0 || tag[1] < next))
-			next = tag[1];
-	return next;
+	int number = buffer + 1;
+	if (!ReadRecentBuffer((RelFileLocator){tag[0], tag[1], tag[2]}, (int)tag[3], tag[4], number))
+		return;
+	if (ConditionalLockBuffer(number)) {
+		FlushOneBuffer(number);
+		UnlockReleaseBuffer(number);
+	} else {
+		ReleaseBuffer(number);
+	}
 }
 
-/* A checkpoint would not do, because it writes an important record first in Postgres 17 and later. */
+/*
+ * A checkpoint would not do, because it writes an important record first in Postgres 17 and later. Nor would it stop
+ * when the server gets busy. Pages that are written after that cannot be lent.
+ */
 void stamps_write_idle_buffers(uint64_t lsn)
 {
 	idle_lsn = lsn;
-	for (Oid database = 0; is_idle() && (database = next_dirty_database(database)) != 0;) {
-		FlushDatabaseBuffers(database);
+	for (int i = 0; i < NBuffers; i++) {
+		uint32_t tag[5];
+		if (!read_dirty_tag(i, tag) || tag[1] == 0)
+			continue;
+		if (!is_idle())
+			return;
+		write_buffer(i, tag);
 		if (InterruptPending)
 			ProcessInterrupts();
 	}
