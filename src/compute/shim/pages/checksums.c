@@ -242,7 +242,7 @@ static size_t write_pages(int fd, const uint8_t *bytes, size_t length, off_t off
 	uint64_t before[MAX_RUN];
 	for (uint32_t block = first; block < end; block++)
 		before[block - first] = lock_slot(&file->slots[block]);
-	size_t done = write_fully(target, bytes, length, offset);
+	size_t done = zeros_allocate(target, bytes, length, offset) ? length : write_fully(target, bytes, length, offset);
 	for (uint32_t block = first; block < end; block++) {
 		off_t start = offset_of(block) - offset;
 		uint64_t slot = before[block - first];
