@@ -45,10 +45,10 @@ export async function keepGrowingBuffers(options: BufferGrowthOptions, signal: A
     lsn = commitLsn();
     const bytes = lsn - size.lsn < MEASURE_BYTES ? undefined : await options.measure();
     if (bytes !== undefined) size = { bytes, lsn };
-    pauseMs = tuning.grow(size.bytes + aheadBytes) ? INTERVAL_MS : RETRY_MS;
-    const { buffersBytes } = tuning;
-    if (buffersBytes === usableBytes || signal.aborted) continue;
     try {
+      pauseMs = tuning.grow(size.bytes + aheadBytes) ? INTERVAL_MS : RETRY_MS;
+      const { buffersBytes } = tuning;
+      if (buffersBytes === usableBytes || signal.aborted) continue;
       await growTo(options.sessions, buffersBytes);
       usableBytes = buffersBytes;
       if (!signal.aborted) options.reloadSettings();
