@@ -9,6 +9,7 @@ import {
   maintenanceBytesOf,
   type Occupancy,
   walBytesOf,
+  walWriterDelayOf,
   wantedBuffers,
   workersOf,
 } from './tuning-decision.ts';
@@ -65,6 +66,11 @@ test('the WAL size follows the buffers within the disk space, and maintenance me
   const megabytes = [MAIN, BRANCH, sized(0.25), sized(1)].map((demand) => maintenanceBytesOf(demand, HOST) / MB);
   assert.deepEqual(megabytes, [1024, 256, 64, 256]);
   assert.equal(maintenanceBytesOf(MAIN, { ...HOST, segmentBytes: 64 * MB }), 64 * MB);
+});
+
+test('the WAL writer runs more often only if the buffers have outgrown the WAL buffers of the start', () => {
+  const delays = [128, 256, 512].map((megabytes) => walWriterDelayOf(megabytes * MB, GB));
+  assert.deepEqual([walWriterDelayOf(128 * MB, 128 * MB), ...delays], [undefined, 50, 100, undefined]);
 });
 
 test('workers follow the CPUs, and no primary gets more of them than every replica has', () => {

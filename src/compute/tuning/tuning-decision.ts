@@ -59,6 +59,9 @@ const TAKEN_SHARE = 2 / 3;
 const STEP_BYTES = 32 * MB;
 /** Postgres' default for `max_worker_processes` and `max_parallel_workers`. */
 const DEFAULT_WORKERS = 8;
+const DEFAULT_WAL_WRITER_DELAY_MS = 200;
+/** The shared buffers from which Postgres chooses its largest `wal_buffers`, 16 MB. */
+const FULL_WAL_BUFFERS_BYTES = 512 * MB;
 
 /** Returns the shared buffers that a compute would get on a host with enough memory. */
 export function wantedBuffers({ size, isProduction, chosenBytes, dataBytes }: Demand): number {
@@ -91,6 +94,15 @@ export function grantedBuffers(demand: Demand, { limitBytes }: Host, occupancy: 
  */
 export function walBytesOf(buffersBytes: number, { diskBytes }: Host): number {
   return Math.max(GB, roundDown(Math.min(4 * buffersBytes, 16 * GB, diskBytes / 8)));
+}
+
+/**
+ * Returns `wal_writer_delay` in milliseconds, or undefined for the default. `wal_buffers` follows the shared buffers of
+ * the start, and cannot grow. The WAL writer must then empty them more often, or bulk work waits for its flushes.
+ */
+export function walWriterDelayOf(startBytes: number, buffersBytes: number): number | undefined {
+  const isOutgrown = buffersBytes > startBytes && startBytes < FULL_WAL_BUFFERS_BYTES;
+  return isOutgrown ? Math.round((DEFAULT_WAL_WRITER_DELAY_MS * startBytes) / FULL_WAL_BUFFERS_BYTES) : undefined;
 }
 
 /** Returns `maintenance_work_mem`. A parallel index build or vacuum can allocate all of it as one shared segment. */

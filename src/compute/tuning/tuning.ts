@@ -18,6 +18,7 @@ import {
   type Occupancy,
   type SizeRange,
   walBytesOf,
+  walWriterDelayOf,
   wantedBuffers,
   workersOf,
 } from './tuning-decision.ts';
@@ -111,7 +112,8 @@ export class Tuning {
   /** Returns the settings to give to Postgres. Those of the endpoint win, but the buffers stay as they were granted. */
   apply(own: PgSettings = {}): PgSettings {
     const { shared_buffers: _, ...others } = own;
-    return { ...this.#derived(), ...others };
+    const delayMs = walWriterDelayOf(this.#beforeGrowth?.buffersBytes ?? this.buffersBytes, this.buffersBytes);
+    return { ...this.#derived(), ...(delayMs && { wal_writer_delay: `${delayMs}ms` }), ...others };
   }
 
   needsRestart(own: PgSettings): boolean {
