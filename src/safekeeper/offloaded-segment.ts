@@ -53,7 +53,7 @@ const FIXED_BYTES = 20;
 const CRC_BYTES = 4;
 /**
  * Process the WAL in large chunks, because each chunk costs a round trip to the thread pool. WAL repeats itself only
- * over short distances, so a window and a hash table that fit into the CPU's cache compress as well, in half the time.
+ * over short distances, so a window and a hash table that fit into the CPU's cache compress as well, and faster.
  */
 const ZSTD_OPTIONS = {
   chunkSize: 1024 * 1024,

@@ -1,5 +1,6 @@
-/** Tests how a real Postgres writes WAL through the shim: under a low WAL limit, and into new segments. */
+/** Tests how a real Postgres writes WAL through the shim: under a WAL limit, into new segments, and to a slow disk. */
 import assert from 'node:assert/strict';
+import { execFileSync } from 'node:child_process';
 import {
   appendFileSync,
   chmodSync,
@@ -27,6 +28,7 @@ import {
   startCluster,
   TEST_TOKEN,
 } from '../../../test/harness/shim-cluster.ts';
+import { waitUntil } from '../../../test/harness/platform.ts';
 import { TestPageServer } from '../../../test/harness/shim-page-server.ts';
 
 const EXT4_MAGIC = 0xef53;
@@ -36,7 +38,7 @@ async function writtenLsn(client: Client): Promise<Lsn> {
   return parseLsn(rows[0]!.lsn);
 }
 
-async function startWith(context: TestContext, settings: string) {
+async function startWith(context: TestContext, settings: string, library?: string) {
   const root = mkdtempSync(join(tmpdir(), 'strata-wal-room-'));
   context.after(() => rmSync(root, { recursive: true, force: true }));
   chmodSync(root, 0o755);
@@ -48,7 +50,12 @@ async function startWith(context: TestContext, settings: string) {
   const { dataDir, pageMap, user } = cold;
   appendFileSync(join(dataDir, 'postgresql.conf'), settings);
   const env = shimEnvironment({ shim: await buildShim(root), dataDir, pageMap, port: server.port, user });
-  const postgres = await startCluster(cold, env);
+  const preloaded = [env['LD_PRELOAD']];
+  if (library !== undefined) {
+    preloaded.push(join(root, `${library}.so`));
+    execFileSync('cc', ['-fPIC', '-shared', '-o', preloaded[1]!, join(import.meta.dirname, 'stress', `${library}.c`)]);
+  }
+  const postgres = await startCluster(cold, { ...env, LD_PRELOAD: preloaded.join(':') });
   context.after(() => postgres.kill());
   return { root, cold, postgres };
 }
@@ -82,6 +89,28 @@ test('a new WAL segment is filled with zeros only if WAL has been flushed often'
   assert.equal(await isFilledAfter(200), true);
   assert.equal(await isFilledAfter(1), false);
   await client.end();
+});
+
+test('commits wait for each other only while the disk limits the rate of flushes', async (context) => {
+  const { cold } = await startWith(context, `fsync = on\nsynchronous_commit = on\n`, 'limited-flushes');
+  const clients = await Promise.all(Array.from({ length: 6 }, () => connectTo(cold)));
+  const delayUs = (): number => readFileSync(join(cold.dataDir, 'commit-delay')).readInt32LE();
+  await clients[0]!.query('CREATE TABLE t (delay text)');
+  let isDone = false;
+  const writing = clients.map(async (client) => {
+    while (!isDone) await client.query(`INSERT INTO t VALUES (current_setting('commit_delay'))`);
+  });
+  try {
+    writeFileSync(join(cold.dataDir, 'limited'), '');
+    await waitUntil(() => delayUs() > 0, 'commits are delayed');
+    rmSync(join(cold.dataDir, 'limited'));
+    await waitUntil(() => delayUs() === 0, 'the delay has ended');
+  } finally {
+    isDone = true;
+    await Promise.all(writing);
+  }
+  assert.deepEqual((await clients[0]!.query('SELECT DISTINCT delay FROM t')).rows, [{ delay: '0' }]);
+  await Promise.all(clients.map((client) => client.end()));
 });
 
 test('a recycled WAL segment is dropped from the page cache', async (context) => {

@@ -1,6 +1,6 @@
 /**
  * Remembers a checksum of each WAL segment whose records have been verified. If the segment still has that checksum
- * when it is read from disk, its records need not be verified again, which takes ten times as long.
+ * when it is read from disk, its records need not be verified again, which takes several times as long.
  *
  * The checksum is GMAC, because it is the fastest one in Node. It never leaves this process's memory.
  */

@@ -86,6 +86,8 @@ test('layouts.h and symbols.h hold only declaration macros, with no unexpected U
     'UNCHECKED(FUNCTION(void, SetAuthenticatedUserId, (Oid role, bool is_superuser)))',
     'UNCHECKED(VARIABLE(void *, binary_upgrade_next_attribute_versions))',
     'UNCHECKED(FUNCTION(bool, ConditionalLockDatabaseObject, (Oid catalog, Oid object, uint16_t part, int mode)))',
+    'UNCHECKED(VARIABLE(int, CommitDelay))',
+    'UNCHECKED(VARIABLE(int, CommitSiblings))',
     'UNCHECKED(FUNCTION(bool, ReadRecentBuffer, (RelFileLocator file, int fork, uint32_t block, int buffer)))',
   ]);
 });

@@ -419,6 +419,9 @@ VARIABLE(uint64_t, XactLastCommitEnd)
 VARIABLE(int, CheckPointSegments)
 VARIABLE(WalUsage, pgWalUsage)
 VARIABLE(bool, wal_init_zero)
+/* Up to Postgres 17, no header declares these two. */
+UNCHECKED(VARIABLE(int, CommitDelay))
+UNCHECKED(VARIABLE(int, CommitSiblings))
 
 VARIABLE(bool, am_walsender)
 VARIABLE(bool, am_db_walsender)

@@ -772,6 +772,7 @@ __attribute__((constructor)) static void load(void)
 	buffers_load();
 	lease_load();
 	local_commit_load();
+	group_commit_load();
 	memory_limit_load();
 	role_load();
 	prefetch_load();

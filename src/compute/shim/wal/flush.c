@@ -94,13 +94,14 @@ static bool is_wal(int fd)
 	return true;
 }
 
-static int flush_if_wal(int (*flush)(int), int fd)
+/* Returns false if the flush is skipped. */
+static bool begin_flush(int fd)
 {
 	if (config.active && !is_wal(fd))
-		return 0;
+		return false;
 	if (flush_count != NULL)
 		atomic_fetch_add(flush_count, 1);
-	return flush(fd);
+	return true;
 }
 
 EXPORT int fsync(int fd)
@@ -108,7 +109,7 @@ EXPORT int fsync(int fd)
 	static int (*next)(int);
 	if (next == NULL)
 		*(void **)&next = dlsym(RTLD_NEXT, "fsync");
-	return flush_if_wal(next, fd);
+	return begin_flush(fd) ? next(fd) : 0;
 }
 
 EXPORT int fdatasync(int fd)
@@ -116,5 +117,5 @@ EXPORT int fdatasync(int fd)
 	static int (*next)(int);
 	if (next == NULL)
 		*(void **)&next = dlsym(RTLD_NEXT, "fdatasync");
-	return flush_if_wal(next, fd);
+	return begin_flush(fd) ? group_commit_flush(next, fd) : 0;
 }

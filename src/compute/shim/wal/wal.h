@@ -45,6 +45,12 @@ void flush_renamed(const char *from, const char *to);
 /* Call when a descriptor number is closed or reused for another file. */
 void flush_forget(int fd);
 
+/* --- group-commit.c --- */
+
+void group_commit_load(void);
+/* Calls `flush`, which is fdatasync, on a WAL segment, and adapts `commit_delay` to the time that it takes. */
+int group_commit_flush(int (*flush)(int), int fd);
+
 /* --- walsender.c --- */
 
 bool is_physical_walsender(void);
