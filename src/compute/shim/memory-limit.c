@@ -19,7 +19,6 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
-#include "buffers/buffers.h"
 #include "shim.h"
 
 #define MEGABYTE ((size_t)1 << 20)
@@ -248,7 +247,6 @@ int memory_limit_allocate_segment(int fd, off_t length)
 
 void memory_limit_sleep(void)
 {
-	buffers_follow();
 	if (untrimmed_bytes < TRIM_STEP_BYTES || IsTransactionState())
 		return;
 	untrimmed_bytes = 0;

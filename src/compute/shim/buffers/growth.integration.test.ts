@@ -82,6 +82,8 @@ for (const pgVersion of PG_VERSIONS) {
       const busy = await connect();
       const pid = await valueOf(busy, 'SELECT pg_backend_pid()');
       await busy.query('DO $$ BEGIN PERFORM pg_advisory_lock(1); END $$');
+      // pg_buffercache checks for interrupts while it fills an array, so this check must not count as a wait.
+      await busy.query('SET client_connection_check_interval = 1');
       const looping = busy.query('DO $$ BEGIN PERFORM pg_advisory_unlock(1); LOOP END LOOP; END $$').catch(() => {});
       await admin.query('SELECT pg_advisory_lock(1)');
       await assert.rejects(tryGrowing(admin, 1_000), { code: IS_BUSY });

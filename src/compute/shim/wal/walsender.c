@@ -27,6 +27,7 @@
 #include <sys/epoll.h>
 #include <sys/socket.h>
 
+#include "../buffers/buffers.h"
 #include "../lending/lending.h"
 #include "../pages/pages.h"
 #include "../sessions/channel.h"
@@ -155,6 +156,9 @@ EXPORT int epoll_wait(int epoll, struct epoll_event *events, int most, int timeo
 {
 	ready();
 	handoff_sleep();
+	/* Any check for interrupts can poll the client's connection, without a timeout. */
+	if (timeout != 0)
+		buffers_follow();
 	memory_limit_sleep();
 	borrow_sleep();
 	positions_sleep();
