@@ -102,6 +102,8 @@ static bool limit_is_quota;
 static bool has_limited_write;
 /* The part of the WAL allowance that is spent, in shared memory. */
 static _Atomic uint64_t *spent_bytes;
+/* The level counts as OK until this time. It is in shared memory, so that one check serves all sessions. */
+static _Atomic int64_t *ok_until_ms;
 /*
  * A transaction that began before the quota has an allowance of its own. Otherwise the large write that reaches the
  * quota would leave nothing for DROP.
@@ -158,9 +160,8 @@ static bool read_limit(enum level disk)
  */
 static enum level level(void)
 {
-	static int64_t ok_until_ms;
 	int64_t now = now_ms();
-	if (now < ok_until_ms)
+	if (now < *ok_until_ms)
 		return OK;
 	int error = errno;
 	enum level found = worse(level_of(config.data_dir), level_of(storage_dir));
@@ -169,7 +170,7 @@ static enum level level(void)
 		found = is_limited ? LIMITED : OK;
 	errno = error;
 	if (found == OK)
-		ok_until_ms = now + CHECK_INTERVAL_MS;
+		*ok_until_ms = now + CHECK_INTERVAL_MS;
 	return found;
 }
 
@@ -481,7 +482,8 @@ void disk_load(void)
 	const char *file_copy = getenv("STRATA_FILE_COPY");
 	snprintf(file_copy_path, sizeof file_copy_path, "%s", file_copy == NULL ? "" : file_copy);
 	spent_bytes = mmap(NULL, sizeof *spent_bytes, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
-	if (spent_bytes == MAP_FAILED) {
+	ok_until_ms = mmap(NULL, sizeof *ok_until_ms, PROT_READ | PROT_WRITE, MAP_SHARED | MAP_ANONYMOUS, -1, 0);
+	if (spent_bytes == MAP_FAILED || ok_until_ms == MAP_FAILED) {
 		shim_log("could not allocate shared memory: %s", strerror(errno));
 		_exit(1);
 	}
