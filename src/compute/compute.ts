@@ -338,7 +338,7 @@ export class Compute extends BaseCompute {
       measure: async () => {
         const size = await measureData(options);
         this.#dataSize = size ?? this.#dataSize;
-        return size && this.dataBytesNow(size);
+        return size;
       },
       reloadSettings: () => {
         this.writeSettings();

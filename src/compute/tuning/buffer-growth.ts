@@ -7,6 +7,7 @@ import type { Lsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import { ADMIN_DATABASE } from '../admin/admin.ts';
 import type { AdminSessions } from '../admin/admin-sessions.ts';
+import { expectedDataBytes } from './tuning-decision.ts';
 import type { Tuning } from './tuning.ts';
 
 export interface BufferGrowthOptions {
@@ -15,8 +16,8 @@ export interface BufferGrowthOptions {
   /** The size of the data at the start, and the end of the WAL then. */
   readonly startSize: DataSize;
   readonly commitLsn: () => Lsn;
-  /** Resolves to the present size of the data, or to undefined if storage does not respond. */
-  readonly measure: () => Promise<number | undefined>;
+  /** Resolves to the size of the data that storage has ingested, or to undefined if storage does not respond. */
+  readonly measure: () => Promise<DataSize | undefined>;
   /** Gives Postgres the settings that follow the buffers. */
   readonly reloadSettings: () => void;
   readonly log: Logger;
@@ -26,37 +27,46 @@ const INTERVAL_MS = 500;
 /** The pause after a failure, or if the host has no room. */
 const RETRY_MS = 10_000;
 /** The data is measured again after this much WAL. */
-const MEASURE_BYTES = 1024 ** 2;
+const MEASURE_BYTES = 256 * 1024;
+/** While the WAL keeps coming, it must also be this share of the data, because a measurement visits every relation. */
+const MEASURE_SHARE = 1 / 256;
 /** The WAL of so much more time counts as data already, so that a load does not fill the buffers before they grow. */
 const AHEAD_MS = 2_000;
 const FEATURE_NOT_SUPPORTED = '0A000';
 /** A process of Postgres is busy, and the next attempt continues the growth. */
 const LOCK_NOT_AVAILABLE = '55P03';
 
-/** Runs until `signal` is aborted, or until the buffers cannot grow. Never rejects. */
+/** Runs until `signal` is aborted, or until the buffers cannot grow further. Never rejects. */
 export async function keepGrowingBuffers(options: BufferGrowthOptions, signal: AbortSignal): Promise<void> {
   const { tuning, commitLsn, log } = options;
   let size = options.startSize;
   let usableBytes = tuning.buffersBytes;
   let lsn = commitLsn();
   let pauseMs = INTERVAL_MS;
-  while (tuning.buffersBytesMax !== undefined && (await sleep(pauseMs, true, { signal, ref: false }).catch(() => {}))) {
+  let busyCount = 0;
+  while (
+    usableBytes < (tuning.buffersBytesMax ?? 0) &&
+    (await sleep(pauseMs, true, { signal, ref: false }).catch(() => {}))
+  ) {
     const aheadBytes = ((commitLsn() - lsn) * AHEAD_MS) / pauseMs;
     lsn = commitLsn();
-    const bytes = lsn - size.lsn < MEASURE_BYTES ? undefined : await options.measure();
-    if (bytes !== undefined) size = { bytes, lsn };
+    const isStale = lsn - size.lsn >= Math.max(MEASURE_BYTES, aheadBytes > 0 ? size.bytes * MEASURE_SHARE : 0);
+    if (isStale) size = (await options.measure()) ?? size;
+    const dataBytes = expectedDataBytes(size.bytes, lsn - size.lsn + aheadBytes);
     try {
-      pauseMs = tuning.grow(size.bytes + aheadBytes) ? INTERVAL_MS : RETRY_MS;
+      pauseMs = tuning.grow(dataBytes) ? INTERVAL_MS : RETRY_MS;
       const { buffersBytes } = tuning;
       if (buffersBytes === usableBytes || signal.aborted) continue;
       await growTo(options.sessions, buffersBytes);
       usableBytes = buffersBytes;
+      busyCount = 0;
+      tuning.completeGrowth();
       if (!signal.aborted) options.reloadSettings();
       log.info({ buffersBytes }, 'shared buffers have grown');
     } catch (error) {
       const code = error instanceof DatabaseError ? error.code : undefined;
       if (code === FEATURE_NOT_SUPPORTED) tuning.endGrowth();
-      pauseMs = code === LOCK_NOT_AVAILABLE ? INTERVAL_MS : RETRY_MS;
+      pauseMs = code === LOCK_NOT_AVAILABLE ? Math.min(INTERVAL_MS * ++busyCount, RETRY_MS) : RETRY_MS;
       if (code !== LOCK_NOT_AVAILABLE && !signal.aborted) log.warn({ err: error }, 'could not grow the shared buffers');
     }
   }

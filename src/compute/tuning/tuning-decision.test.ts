@@ -4,6 +4,7 @@ import { memoryBytesOf, parseBuffers } from '../../api/settings/shared-buffers.t
 import { WORKER_PROCESSES_MAX } from '../process/settings.ts';
 import {
   type Demand,
+  expectedDataBytes,
   grantedBuffers,
   type Host,
   maintenanceBytesOf,
@@ -66,6 +67,13 @@ test('the WAL size follows the buffers within the disk space, and maintenance me
   const megabytes = [MAIN, BRANCH, sized(0.25), sized(1)].map((demand) => maintenanceBytesOf(demand, HOST) / MB);
   assert.deepEqual(megabytes, [1024, 256, 64, 256]);
   assert.equal(maintenanceBytesOf(MAIN, { ...HOST, segmentBytes: 64 * MB }), 64 * MB);
+});
+
+test('a burst of WAL adds at most half to the data that growing buffers expect', () => {
+  assert.deepEqual(
+    [0, 10 * MB, 10 * GB].map((walBytes) => expectedDataBytes(60 * MB, walBytes) / MB),
+    [60, 70, 90],
+  );
 });
 
 test('the WAL writer runs more often only if the buffers have outgrown the WAL buffers of the start', () => {

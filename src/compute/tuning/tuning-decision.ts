@@ -74,6 +74,14 @@ export function wantedBuffers({ size, isProduction, chosenBytes, dataBytes }: De
   return Math.min(bytes, DATA_BUFFERS_BYTES_MAX[kind]);
 }
 
+/**
+ * Returns the data that growing buffers should expect. `walBytes` is the WAL that the measurement lacks or that is
+ * about to follow. It need not be new data, and buffers never shrink, so it adds at most half of the measured size.
+ */
+export function expectedDataBytes(measuredBytes: number, walBytes: number): number {
+  return measuredBytes + Math.min(Math.max(0, walBytes), measuredBytes / 2);
+}
+
 /** Limits the wanted buffers to the host's budget. What other branches hold does not count against production. */
 export function grantedBuffers(demand: Demand, { limitBytes }: Host, occupancy: Occupancy): number {
   const { productionExtraBytes, otherExtraBytes, roomBytes } = occupancy;

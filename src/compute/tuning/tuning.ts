@@ -45,6 +45,8 @@ export class Tuning {
   #size: SizeRange | undefined;
   #start: Start | undefined;
   #beforeGrowth: Start | undefined;
+  /** The buffers that are reserved for a growth, until Postgres has them. */
+  #pending: Start | undefined;
   #hasRoomToGrow: boolean;
 
   /** A platform for tests keeps its small settings, unless a user sets `shared_buffers`. */
@@ -64,8 +66,9 @@ export class Tuning {
     return this.spec.isTuned === true && !this.#isForTests;
   }
 
+  /** The buffers that count against the host's budget. */
   get buffersBytes(): number {
-    return this.#start?.buffersBytes ?? BASE_BUFFERS_BYTES;
+    return (this.#pending ?? this.#start)?.buffersBytes ?? BASE_BUFFERS_BYTES;
   }
 
   /** The size to which the running Postgres could grow its buffers. Undefined if it cannot grow them. */
@@ -92,14 +95,20 @@ export class Tuning {
     if (wantedBytes <= this.buffersBytes) return true;
     const host = this.#host.describe(this.spec);
     const grantedBytes = grantedBuffers(demand, host, this.#host.occupancy(this));
-    if (grantedBytes > this.buffersBytes) this.#start = { demand, host, buffersBytes: grantedBytes };
+    if (grantedBytes > this.buffersBytes) this.#pending = { demand, host, buffersBytes: grantedBytes };
     return grantedBytes === wantedBytes;
+  }
+
+  /** Call when Postgres has `buffersBytes`. The settings then follow. */
+  completeGrowth(): void {
+    this.#start = this.#pending ?? this.#start;
+    this.#pending = undefined;
   }
 
   /** Call if Postgres cannot grow its buffers after all. */
   endGrowth(): void {
     this.#hasRoomToGrow = false;
-    this.#start = this.#beforeGrowth;
+    this.#pending = undefined;
   }
 
   /** Returns true if the new size limits change a setting. */
@@ -112,7 +121,7 @@ export class Tuning {
   /** Returns the settings to give to Postgres. Those of the endpoint win, but the buffers stay as they were granted. */
   apply(own: PgSettings = {}): PgSettings {
     const { shared_buffers: _, ...others } = own;
-    const delayMs = walWriterDelayOf(this.#beforeGrowth?.buffersBytes ?? this.buffersBytes, this.buffersBytes);
+    const delayMs = this.#start && walWriterDelayOf(this.#beforeGrowth!.buffersBytes, this.#start.buffersBytes);
     return { ...this.#derived(), ...(delayMs && { wal_writer_delay: `${delayMs}ms` }), ...others };
   }
 
