@@ -11,6 +11,7 @@
  */
 import { connect, type OnReadOpts, type Socket } from 'node:net';
 import { errorTable, type ErrorCode, StrataError } from '../base/errors.ts';
+import { SpareBuffers } from '../base/spare-buffers.ts';
 import { FrameAssembler } from '../base/net/frame-assembler.ts';
 import { encodeFrame, type Frame, FrameReader } from '../base/net/frames.ts';
 import { DEFAULT_PINGS, keepPinging, type PingOptions } from '../base/net/pings.ts';
@@ -51,8 +52,7 @@ const CONNECT_TIMEOUT_MS = 5_000;
 const CALL_TIMEOUT_MS = 30_000;
 const RECEIVE_BYTES = 16 * 1024;
 const SHARED_RECEIVE_BYTES = 256 * 1024;
-/** The size of the reused buffers for large WAL frames, and the smallest frame that gets one. */
-const REUSED_BYTES = MAX_WAL_BYTES + 64;
+/** The smallest frame of WAL that gets a reused buffer. */
 const REUSED_FROM_BYTES = 32 * 1024;
 /**
  * If the buffers of one socket write total less than this, they are concatenated first. That is cheaper than writing
@@ -65,6 +65,7 @@ const PING = encodeFrame(FRAME.ping);
 
 /** The connections that keep their frames all receive into this buffer, because they copy each read at once. */
 let sharedBuffer: Buffer | undefined;
+const walFrames = new SpareBuffers(MAX_WAL_BYTES + 64);
 
 export interface SafekeeperAddress {
   readonly host: string;
@@ -197,16 +198,13 @@ export async function* readWal(options: ReadWalOptions): AsyncGenerator<WalChunk
   const onOpen = (connection: SafekeeperConnection): void => {
     onConnected?.((lsn) => connection.write(encodeHurry(lsn)));
   };
-  const free: ArrayBufferLike[] = [];
   const isReused = (sizeBytes: number): boolean =>
-    options.reusesMemory === true && sizeBytes >= REUSED_FROM_BYTES && sizeBytes <= REUSED_BYTES;
+    options.reusesMemory === true && sizeBytes >= REUSED_FROM_BYTES && sizeBytes <= walFrames.sizeBytes;
   const allocate = (sizeBytes: number): Buffer =>
-    isReused(sizeBytes)
-      ? Buffer.from(free.pop() ?? Buffer.allocUnsafeSlow(REUSED_BYTES).buffer, 0, sizeBytes)
-      : Buffer.allocUnsafe(sizeBytes);
+    isReused(sizeBytes) ? walFrames.take().subarray(0, sizeBytes) : Buffer.allocUnsafe(sizeBytes);
   for await (const frame of streamFrames(options, encodeJson(FRAME.read, request), signal, onOpen, allocate)) {
     if (frame.type === FRAME.wal) yield decodeWal(frame.payload);
-    if (isReused(frame.payload.length)) free.push(frame.payload.buffer);
+    if (isReused(frame.payload.length)) walFrames.give(Buffer.from(frame.payload.buffer));
   }
 }
 
