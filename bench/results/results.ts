@@ -76,13 +76,13 @@ export const RESULTS = {
     release: '0.20.0',
     columns: ['Measurement', 'Ratio'],
     rows: {
-      'Rate of load, index builds, backfill': ['1.11, 0.86, 0.72'],
-      'Rate of vacuum': ['0.35'],
-      'Rate of random writes': ['0.60'],
-      'Their p99 latency': ['2.9'],
-      'Rate of point reads, join': ['0.73, 0.79'],
-      'Bytes written': ['2.02'],
-      'CPU time': ['2.03'],
+      'Rate of load, index builds, backfill': ['0.75, 1.12, 0.79'],
+      'Rate of vacuum': ['0.49'],
+      'Rate of random writes': ['0.83'],
+      'Their p99 latency': ['1.05'],
+      'Rate of point reads, join': ['1.10, 1.19'],
+      'Bytes written': ['1.18'],
+      'CPU time': ['1.68'],
     },
   },
   writeCosts: {
@@ -90,8 +90,8 @@ export const RESULTS = {
     columns: ['For 3.0 GB of WAL', 'Plain Postgres', 'Compute', 'Safekeeper', 'Pageserver', 'Others'],
     rows: {},
     details: {
-      'Written, GB': ['13.4', '18.8', '4.0', '4.2', '0.0'],
-      'CPU time, s': ['172', '215', '22', '102', '10'],
+      'Written, GB': ['13.4', '8.9', '4.0', '2.9', '0.0'],
+      'CPU time, s': ['258', '292', '35', '99', '7'],
     },
   },
   cloudDisk: {
@@ -394,7 +394,7 @@ export const RESULTS = {
     columns: RESULT,
     rows: {
       'Through 1,000 nested branches': ['61 µs; root 60 µs; in process 1.34 ×'],
-      'Catch-up: one timeline; two': ['59; 93 MB/s. Without threads 53; 68'],
+      'Catch-up without threads: one timeline; two': ['53; 68 MB/s'],
     },
     details: {
       'GetPage: image; ten WAL records': ['92 µs, p99 172; 50 µs, p99 638. Without a store 20 to 51 µs'],
