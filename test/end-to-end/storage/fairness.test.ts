@@ -8,7 +8,7 @@ import { NO_BORROWING, TestPlatform, waitUntil } from '../../harness/platform.ts
 
 const MB = 1024 ** 2;
 const ROW_COUNT = 20_000;
-/** The WAL that a writer produces before production begins. It is enough to occupy an ingest thread. */
+/** The WAL that a writer produces before production begins. It is enough to keep ingest busy. */
 const HEAD_START_BYTES = 16 * MB;
 /** Ends a writer, and so fails its test, if production is starved. This also bounds the use of the disk. */
 const WRITER_TIMEOUT = '30s';
