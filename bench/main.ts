@@ -3,6 +3,7 @@
  * Results are medians of several rounds.
  */
 import { Command, InvalidArgumentError, Option } from 'commander';
+import { afterWrites } from './storage/after-writes.ts';
 import { agents } from './branches/agents.ts';
 import { apiReads } from './branches/api-reads.ts';
 import { append } from './storage/append.ts';
@@ -130,6 +131,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   growth,
   'heavy-writes': heavyWrites,
   'cloud-disk': cloudDisk,
+  'after-writes': afterWrites,
   space,
   'proxy-overhead': proxyOverhead,
   'forwarded-writes': forwardedWrites,

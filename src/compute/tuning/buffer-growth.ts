@@ -16,6 +16,8 @@ export interface BufferGrowthOptions {
   /** The size of the data at the start, and the end of the WAL then. */
   readonly startSize: DataSize;
   readonly commitLsn: () => Lsn;
+  /** Resolves when WAL beyond `lsn` is committed. Rejects if the compute stops first. */
+  readonly committedBeyond: (lsn: Lsn) => Promise<unknown> | undefined;
   /** Resolves to the size of the data that storage has ingested, or to undefined if storage does not respond. */
   readonly measure: () => Promise<DataSize | undefined>;
   /** Gives Postgres the settings that follow the buffers. */
@@ -40,14 +42,10 @@ const LOCK_NOT_AVAILABLE = '55P03';
 export async function keepGrowingBuffers(options: BufferGrowthOptions, signal: AbortSignal): Promise<void> {
   const { tuning, commitLsn, log } = options;
   let size = options.startSize;
-  let usableBytes = tuning.buffersBytes;
   let lsn = commitLsn();
   let pauseMs = INTERVAL_MS;
   let busyCount = 0;
-  while (
-    usableBytes < (tuning.buffersBytesMax ?? 0) &&
-    (await sleep(pauseMs, true, { signal, ref: false }).catch(() => {}))
-  ) {
+  while (tuning.canGrow && (await sleep(pauseMs, true, { signal, ref: false }).catch(() => {}))) {
     const aheadBytes = ((commitLsn() - lsn) * AHEAD_MS) / pauseMs;
     lsn = commitLsn();
     const isStale = lsn - size.lsn >= Math.max(MEASURE_BYTES, aheadBytes > 0 ? size.bytes * MEASURE_SHARE : 0);
@@ -55,10 +53,13 @@ export async function keepGrowingBuffers(options: BufferGrowthOptions, signal: A
     const dataBytes = expectedDataBytes(size.bytes, lsn - size.lsn + aheadBytes);
     try {
       pauseMs = tuning.grow(dataBytes) ? INTERVAL_MS : RETRY_MS;
-      const { buffersBytes } = tuning;
-      if (buffersBytes === usableBytes || signal.aborted) continue;
+      const buffersBytes = tuning.pendingBytes;
+      if (buffersBytes === undefined || signal.aborted) {
+        // An idle compute wakes nothing.
+        if (!isStale && aheadBytes === 0 && pauseMs === INTERVAL_MS) await options.committedBeyond(lsn);
+        continue;
+      }
       await growTo(options.sessions, buffersBytes);
-      usableBytes = buffersBytes;
       busyCount = 0;
       tuning.completeGrowth();
       if (!signal.aborted) options.reloadSettings();

@@ -76,6 +76,15 @@ export class Tuning {
     return this.#hasRoomToGrow ? DATA_BUFFERS_BYTES_MAX.production : undefined;
   }
 
+  get canGrow(): boolean {
+    return (this.#start?.buffersBytes ?? BASE_BUFFERS_BYTES) < (this.buffersBytesMax ?? 0);
+  }
+
+  /** The size that `grow` has reserved, until Postgres has it. */
+  get pendingBytes(): number | undefined {
+    return this.#pending?.buffersBytes;
+  }
+
   /** Chooses the shared buffers, which count against the host's budget from now on. Replaces an earlier choice. */
   begin(dataBytes: number): void {
     const chosenBytes = this.spec.isTuned && parseBuffers(this.spec.pgSettings?.['shared_buffers']);

@@ -94,7 +94,8 @@ const hostBytes = Math.min(totalmem(), process.constrainedMemory() || Infinity);
 export const DEFAULT_LIMITS: StoreLimits = {
   // Larger layers make fewer sorted runs, so more WAL arrives before a compaction is due.
   flushBytes: Math.min(Math.max(hostBytes / 64, 64 * 1024 * 1024), 192 * 1024 * 1024),
-  flushWalBytes: 128 * 1024 * 1024,
+  // A failover or recovery ingests up to this much WAL again.
+  flushWalBytes: 96 * 1024 * 1024,
   flushAgeMs: 5 * 60_000,
   memoryBytesMax: 384 * 1024 * 1024,
   frozenLayersMax: 1,
