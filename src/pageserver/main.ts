@@ -199,7 +199,10 @@ export async function runPageserver(config: PageserverConfig): Promise<Pageserve
     // the only copy of a layer.
     let isClosing = false;
     void looked.then((isDone) => (isDone && !isClosing ? eviction?.start() : undefined));
-    const flushTimer = setInterval(() => timelines.flushAged(), FLUSH_CHECK_MS);
+    const flushTimer = setInterval(() => {
+      timelines.flushAged();
+      timelines.resumeCompaction();
+    }, FLUSH_CHECK_MS);
     const garbageTimer = setInterval(() => void timelines.garbage.run(timelines.all()), GARBAGE_PERIOD_MS);
     const timelineCount = [...timelines.all()].length;
     const tookMs = Math.round(performance.now() - startMs);

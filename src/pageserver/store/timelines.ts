@@ -196,6 +196,8 @@ export class Timelines {
    * The timelines whose progress, such as their ingested or uploaded LSN, has not been reported to the safekeepers yet.
    */
   #moved = new Set<Timeline>();
+  /** The timelines that were loaded since the last `resumeCompaction`. */
+  readonly #loaded = new Set<Timeline>();
   readonly #flushFailing = new Set<Timeline>();
   readonly #compactor: Compactor;
   readonly compaction: Compaction;
@@ -307,7 +309,10 @@ export class Timelines {
       if (!this.#broken.has(timelineId)) this.#loadWithAncestors(timelineId, indexes);
     }
     const loaded = [...indexes.keys()].flatMap((timelineId) => this.#timelines.get(timelineId) ?? []);
-    for (const timeline of loaded) this.#remote?.of(timeline).changed(timeline);
+    for (const timeline of loaded) {
+      this.#remote?.of(timeline).changed(timeline);
+      this.#loaded.add(timeline);
+    }
     return loaded;
   }
 
@@ -615,6 +620,17 @@ export class Timelines {
     };
     const hooks = { onFlush: () => {}, onIndex: () => {}, retainedLsns: () => [] };
     return new Timeline(directory, index, of, { ...this.#options, ...hooks });
+  }
+
+  /**
+   * Schedules the compactions that were pending before their timelines were loaded, unless that could download layers.
+   * An idle timeline has no flush that would do so. Call periodically.
+   */
+  resumeCompaction(): void {
+    for (const timeline of this.#loaded)
+      if (!timeline.isStopped && timeline.layerMap.all().every(({ isLocal }) => isLocal))
+        this.compaction.request(timeline);
+    this.#loaded.clear();
   }
 
   /** Flushes in-memory layers that are older than `flushAgeMs`. Call periodically. */

@@ -175,6 +175,25 @@ describe('compaction bounds the cost of reads and does not change their results'
     while (runCount() > 1) await sleep(5);
   });
 
+  test('a deferred compaction resumes after a restart, without a further write', async () => {
+    await open(undefined, { mergePauseMs: 3_600_000 });
+    const root = await importRoot();
+    for (let i = 0; i < RUNS_TO_MERGE; i++) {
+      const lsn = root.lastRecordLsn + BUSY_RUN_BYTES;
+      root.put(relationBlockKey(1663, 5, 100, 0, 0), lsn, encodePoke('record', i, i));
+      root.advance(lsn, lsn - 8);
+      await root.flush();
+    }
+    const { pendingBytes } = timelines.compaction;
+    await timelines.close();
+
+    await open();
+    timelines.resumeCompaction();
+    assert.equal(timelines.compaction.pendingBytes, pendingBytes);
+    await timelines.compaction.settled();
+    assert.equal(deltaRuns(timelines.get(ID).index.layers).length, 1);
+  });
+
   test('a pause adds page images to a few large runs, and to the changes in memory', async () => {
     await open(undefined, { mergePauseMs: 20 });
     const root = await importRoot();
