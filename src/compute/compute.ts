@@ -335,7 +335,7 @@ export class Compute extends BaseCompute {
       ...{ tuning: options.tuning, sessions, log: options.log },
       startSize: { bytes: dataBytesAt(this.#dataSize, this.#startLsn), lsn: this.#startLsn },
       commitLsn: () => this.commitLsn,
-      committedBeyond: (lsn: Lsn) => this.#wal.proposer?.waitCommitted(lsn + 1, closing),
+      committedBeyond: (lsn: Lsn, signal: AbortSignal) => this.#wal.proposer?.waitCommitted(lsn + 1, signal),
       measure: async () => {
         const size = await measureData(options);
         this.#dataSize = size ?? this.#dataSize;
