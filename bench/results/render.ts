@@ -11,7 +11,8 @@ type Row = readonly string[];
 
 const ROOT = join(import.meta.dirname, '../..');
 const BLOCK = /(<!-- results:(\w+) -->\n)[^]*?(<!-- end -->)/g;
-const { agents, branches, cluster, coldScan, commitCosts, commits, heavyWrites, leases, merge, reads, wake } = RESULTS;
+const { agents, branches, cluster, coldScan, commitCosts, commits, leases, merge, reads, wake } = RESULTS;
+const { cloudDisk, heavyWrites } = RESULTS;
 
 const oneSafekeeper = range(commits.rows['1 client'], commits.rows['8 clients'], commits.rows['32 clients']);
 const threeSafekeepers = range(commits.rows['Three safekeepers, 8 clients, socket']);
@@ -21,11 +22,17 @@ const heavy = range(
   heavyWrites.rows['Rate of random writes'],
 );
 const vacuum = range(heavyWrites.rows['Rate of vacuum']);
+const limited = range(
+  cloudDisk.rows['Rate of load, index builds, backfill'],
+  cloudDisk.rows['Rate of vacuum'],
+  cloudDisk.rows['Rate of random writes'],
+);
 const warmWake = range(wake.rows['Wake with the cache']);
 const coldWake = range(wake.rows['Wake without the cache']);
 
 const RATES: readonly Bar[] = [
   ['Agent steps, against template databases', range(...Object.values(agents.rows))],
+  ['Heavy writes on a limited disk', limited],
   ['Commits, one safekeeper', oneSafekeeper],
   ['Warm reads', range(...Object.values(reads.rows))],
   ['Bulk insert', range(commits.rows['Bulk insert, rows/s, socket'])],
@@ -54,6 +61,7 @@ const README: Table = {
     'Wake to the first row, with and without the cache': [`${warmWake} and ${coldWake} × the start of plain Postgres`],
     'Commits on small data, one and three safekeepers': [`${oneSafekeeper}, and ${threeSafekeepers} × plain Postgres`],
     'Heavy writes on 2 GB, against a Postgres sized for the machine': [`${heavy} ×; vacuum ${vacuum} ×`],
+    'The same with checkpoints, on a disk with the limits of a cloud volume': [`${limited} ×`],
   },
 };
 

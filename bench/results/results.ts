@@ -76,13 +76,17 @@ export const RESULTS = {
     release: '0.20.0',
     columns: ['Measurement', 'Ratio'],
     rows: {
-      'Rate of load, index builds, backfill': ['0.75, 1.12, 0.79'],
+      'Rate of load, index builds, backfill': ['0.85, 0.78, 0.80'],
       'Rate of vacuum': ['0.49'],
       'Rate of random writes': ['0.83'],
-      'Their p99 latency': ['1.05'],
-      'Rate of point reads, join': ['1.10, 1.19'],
+      'Their p99 latency': ['1.24'],
+      'Rate of point reads, join': ['0.99, 1.06'],
       'Bytes written': ['1.18'],
       'CPU time': ['1.68'],
+    },
+    details: {
+      'Lowest and highest rate of load, index builds, backfill': ['0.75 to 0.87, 0.71 to 1.12, 0.79 to 0.85'],
+      'The same of vacuum, random writes, point reads': ['0.40 to 0.93, 0.83 to 0.92, 0.89 to 1.10'],
     },
   },
   writeCosts: {
@@ -91,7 +95,7 @@ export const RESULTS = {
     rows: {},
     details: {
       'Written, GB': ['13.4', '8.9', '4.0', '2.9', '0.0'],
-      'CPU time, s': ['258', '292', '35', '99', '7'],
+      'CPU time, s': ['326', '353', '41', '143', '11'],
     },
   },
   cloudDisk: {
@@ -99,13 +103,13 @@ export const RESULTS = {
     release: '0.20.0',
     columns: ['Measurement', 'Ratio'],
     rows: {
-      'Rate of load, index builds, backfill': ['0.61, 0.30, 0.48'],
-      'Rate of vacuum': ['0.06'],
-      'Rate of random writes': ['1.20'],
-      'Their p99 latency': ['0.24'],
-      'Rate of point reads, join': ['0.51, 0.61'],
-      'Bytes written': ['1.19'],
-      'CPU time': ['1.47'],
+      'Rate of load, index builds, backfill': ['1.20, 1.09, 1.27'],
+      'Rate of vacuum': ['1.04'],
+      'Rate of random writes': ['1.73'],
+      'Their p99 latency': ['0.21'],
+      'Rate of point reads, join': ['1.06, 1.10'],
+      'Bytes written': ['0.63'],
+      'CPU time': ['1.04'],
     },
   },
   largeDatabase: {
@@ -195,7 +199,7 @@ export const RESULTS = {
     },
   },
   hardBranches: {
-    commands: [`${BUILT} ${BENCH} many-tables,busy-parent,heavy-writes`],
+    commands: [`${BUILT} ${BENCH} many-tables,busy-parent`],
     release: '0.16.0',
     columns: RESULT,
     rows: {
@@ -203,7 +207,6 @@ export const RESULTS = {
       'New branch, the same': ['453 ms (1.2 ×); after a suspend 734 ms (2.8 ×)'],
       'Branch and scan of 450 MB, parent under pgbench': ["9.2 s, maximum 25; 10 × the parent's own scan"],
       'Disk growth after five such branches': ['527 MB, of which 409 MB is the newest shared cache'],
-      'First row of a branch after bulk work on 2 GB': ['3.0 s'],
     },
   },
   agents: {
