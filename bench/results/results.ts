@@ -112,6 +112,18 @@ export const RESULTS = {
       'CPU time': ['1.04'],
     },
   },
+  afterWrites: {
+    commands: [`${BUILT} ${BENCH} after-writes`],
+    release: '0.20.0',
+    columns: ['Directly after updates of 140,000 rows', 'Result'],
+    rows: {
+      '1,000 cold lookups; cold scan of 700,000 rows': ['1.7; 3.1 s'],
+      'Versions of one row': ['1.4 s'],
+      "`kill -9` of the pageserver to a new branch's first row": ['1.9 s'],
+      '`strata recover` to the first row': ['5.0 s'],
+    },
+    details: { 'Layers after the load and ten such updates': ['234 MB'] },
+  },
   largeDatabase: {
     commands: [`${BUILT} ${BENCH} large-database`],
     release: '0.16.0',
@@ -126,16 +138,16 @@ export const RESULTS = {
   },
   soak: {
     commands: [`${BUILT} npm run soak`],
-    release: '0.16.1',
+    release: '0.20.0',
     columns: ['Quarter of the hour', '1', '2', '3', '4'],
     rows: {
-      'Disk, median MB': ['1,735', '1,861', '1,878', '1,875'],
-      'Memory, median MB': ['1,739', '1,897', '1,900', '1,973'],
-      'Commits per second, mean': ['2,362', '1,999', '1,840', '1,840'],
+      'Disk, median MB': ['1,675', '1,789', '1,902', '1,985'],
+      'Memory, median MB': ['1,387', '1,459', '1,545', '1,601'],
+      'Commits per second, mean': ['1,761', '1,617', '2,334', '2,338'],
     },
     details: {
-      'Masked branch, median MB': ['289', '292', '292', '292'],
-      'Open files, median': ['1,054', '1,160', '1,229', '1,160'],
+      'Masked branch, median MB': ['295', '295', '295', '295'],
+      'Open files, median': ['1,037', '1,130', '1,103', '1,109'],
     },
   },
   wake: {
