@@ -409,7 +409,7 @@ export const RESULTS = {
     columns: RESULT,
     rows: {
       'Through 1,000 nested branches': ['61 µs; root 60 µs; in process 1.34 ×'],
-      'Catch-up without threads: one timeline; two': ['53; 68 MB/s'],
+      'Catch-up: one timeline; two': ['62; 56 MB/s; without threads 49; 56'],
     },
     details: {
       'GetPage: image; ten WAL records': ['92 µs, p99 172; 50 µs, p99 638. Without a store 20 to 51 µs'],
