@@ -3,7 +3,7 @@
  * Each round updates a fifth of a table. Branches borrow no pages, so their reads go to the pageserver.
  */
 import assert from 'node:assert/strict';
-import { chmodSync, mkdtempDisposableSync } from 'node:fs';
+import { mkdtempDisposableSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
@@ -25,7 +25,6 @@ const RETRIES = { retries: 1_000, minTimeout: 20, factor: 1 };
 export async function afterWrites({ quick }: { readonly quick: boolean }): Promise<Row[]> {
   const rowCount = quick ? 100_000 : 700_000;
   using store = mkdtempDisposableSync(join(tmpdir(), 'strata-store-'));
-  chmodSync(store.path, 0o700);
   const args = ['--suspend-timeout', '-1', '--object-store', store.path, '--upload-interval', '1s'];
   const platform = await TestPlatform.start({ args, env: NO_BORROWING });
   const strata = await BenchedPlatform.of(platform);

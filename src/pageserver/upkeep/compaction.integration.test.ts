@@ -142,17 +142,18 @@ describe('compaction bounds the cost of reads and does not change their results'
     },
   );
 
+  const runCount = (): number => deltaRuns(timelines.get(ID).index.layers).length;
+  const writeRuns = async (count: number): Promise<void> => {
+    const root = timelines.get(ID);
+    for (let i = 0; i < count; i++) {
+      const lsn = root.lastRecordLsn + BUSY_RUN_BYTES;
+      root.put(relationBlockKey(1663, 5, 100, 0, 0), lsn, encodePoke('record', i, i));
+      root.advance(lsn, lsn - 8);
+      await root.flush();
+    }
+  };
+
   test('heavy ingest defers compaction until ingest pauses, reads pay for it, or many layers pile up', async () => {
-    const runCount = (): number => deltaRuns(timelines.get(ID).index.layers).length;
-    const writeRuns = async (count: number): Promise<void> => {
-      const root = timelines.get(ID);
-      for (let i = 0; i < count; i++) {
-        const lsn = root.lastRecordLsn + BUSY_RUN_BYTES;
-        root.put(relationBlockKey(1663, 5, 100, 0, 0), lsn, encodePoke('record', i, i));
-        root.advance(lsn, lsn - 8);
-        await root.flush();
-      }
-    };
     await open(undefined, { mergePauseMs: 3_600_000 });
     await importRoot();
     await writeRuns(RUNS_TO_HURRY - 1);
@@ -177,13 +178,8 @@ describe('compaction bounds the cost of reads and does not change their results'
 
   test('a deferred compaction resumes after a restart, without a further write', async () => {
     await open(undefined, { mergePauseMs: 3_600_000 });
-    const root = await importRoot();
-    for (let i = 0; i < RUNS_TO_MERGE; i++) {
-      const lsn = root.lastRecordLsn + BUSY_RUN_BYTES;
-      root.put(relationBlockKey(1663, 5, 100, 0, 0), lsn, encodePoke('record', i, i));
-      root.advance(lsn, lsn - 8);
-      await root.flush();
-    }
+    await importRoot();
+    await writeRuns(RUNS_TO_MERGE);
     const { pendingBytes } = timelines.compaction;
     await timelines.close();
 
@@ -191,7 +187,7 @@ describe('compaction bounds the cost of reads and does not change their results'
     timelines.resumeCompaction();
     assert.equal(timelines.compaction.pendingBytes, pendingBytes);
     await timelines.compaction.settled();
-    assert.equal(deltaRuns(timelines.get(ID).index.layers).length, 1);
+    assert.equal(runCount(), 1);
   });
 
   test('a pause adds page images to a few large runs, and to the changes in memory', async () => {
