@@ -10,6 +10,7 @@ import {
   BasicConstraintsExtension,
   ExtendedKeyUsage,
   ExtendedKeyUsageExtension,
+  type Extension,
   KeyUsageFlags,
   KeyUsagesExtension,
   SubjectAlternativeNameExtension,
@@ -35,6 +36,8 @@ export class CertificateAuthority {
   readonly cert: string;
   readonly #root: X509Certificate;
   readonly #key: webcrypto.CryptoKey;
+  /** The extensions that all server certificates have. They are encoded once, because a new endpoint waits for that. */
+  #common: Promise<Extension[]> | undefined;
   /** A cache of issued certificates, keyed by the names that each certifies. */
   readonly #issued = new LRUCache<string, { readonly certificate: Promise<Certificate>; readonly renewedAtMs: number }>(
     { max: RETAINED_MAX },
@@ -78,13 +81,10 @@ export class CertificateAuthority {
       publicKey: keys.publicKey,
       signingKey: this.#key,
       extensions: [
-        new BasicConstraintsExtension(false, undefined, true),
-        new KeyUsagesExtension(KeyUsageFlags.digitalSignature, true),
-        new ExtendedKeyUsageExtension([ExtendedKeyUsage.serverAuth]),
+        ...(await (this.#common ??= commonExtensionsOf(this.#root))),
         new SubjectAlternativeNameExtension(
           names.map((name) => ({ type: isIP(name) === 0 ? 'dns' : 'ip', value: name }) as const),
         ),
-        await AuthorityKeyIdentifierExtension.create(this.#root.publicKey),
         await SubjectKeyIdentifierExtension.create(keys.publicKey),
       ],
     });
@@ -109,6 +109,15 @@ export async function makeRoot(name: string): Promise<Certificate> {
     ],
   });
   return toPem(root, keys.privateKey);
+}
+
+async function commonExtensionsOf(root: X509Certificate): Promise<Extension[]> {
+  return [
+    new BasicConstraintsExtension(false, undefined, true),
+    new KeyUsagesExtension(KeyUsageFlags.digitalSignature, true),
+    new ExtendedKeyUsageExtension([ExtendedKeyUsage.serverAuth]),
+    await AuthorityKeyIdentifierExtension.create(root.publicKey),
+  ];
 }
 
 function newKeys(): Promise<webcrypto.CryptoKeyPair> {
