@@ -30,6 +30,7 @@ import { Access } from './access/access.ts';
 import { PersonalLogins } from './access/personal-logins.ts';
 import type { BranchParts } from './branches/branch-parts.ts';
 import { Branches, purgeProject } from './branches/branches.ts';
+import { SpareBranches } from './branches/spare-branches.ts';
 import { SchemaBranches } from './branches/schema-branches.ts';
 import { ApiKeys } from './core/api-keys.ts';
 import { AuditLog } from './core/audit-log.ts';
@@ -132,6 +133,7 @@ export class Control implements WakeService, WalKeys {
   readonly withdrawals: Withdrawals;
   readonly idleMonitor: IdleMonitor;
   readonly #branchParts: BranchParts;
+  readonly #spares: SpareBranches;
   readonly #reclaimer: SpaceReclaimer;
   readonly #priority: ProductionPriority;
   readonly #pastEndpoints: PastEndpoints;
@@ -155,6 +157,7 @@ export class Control implements WakeService, WalKeys {
 
     const branches = (this.branches = new Branches(context, catalog, endpoints));
     const branchParts = (this.#branchParts = { context, catalog, endpoints, branches });
+    this.#spares = branches.spares = new SpareBranches(branchParts);
     this.schemaBranches = new SchemaBranches(branchParts);
     this.snapshots = new Snapshots(branchParts);
     this.shards = new Shards(branchParts);
@@ -306,6 +309,7 @@ export class Control implements WakeService, WalKeys {
 
   #stopMonitors(): void {
     this.dueWork.close();
+    this.#spares.close();
     this.#priority.close();
     this.endpoints.lifecycle.storageQuotas.close();
     this.masks.close();
@@ -328,6 +332,7 @@ export class Control implements WakeService, WalKeys {
     if (this.#isClosed) throw new StrataError('unavailable', 'the platform is stopping');
     const endpoint = endpointForClient(this.context.metadata, request);
     const admission = await this.#admit(endpoint, request, signal);
+    this.#spares.noteClient(endpoint);
     if (namesEndpoint(request)) return admission;
     return { ...admission, defaultEndpointId: replicaOf(endpoint) ?? endpoint.id };
   }

@@ -179,6 +179,15 @@ export class WakeQueue {
     return this.#arrivals.run(group, () => (this.#lastArrival = this.#lastArrival.then(turn)));
   }
 
+  /** Resolves to true if this many further computes would fit into memory, and no wake is queued. */
+  async hasRoomFor(count: number): Promise<boolean> {
+    const startingIds = Array.from(this.#starting, ({ endpointId }) => endpointId);
+    const memory = await this.#context.computes.memory();
+    const waiting = Array.from({ length: count }, () => ({ projectId: '' }));
+    const isQueued = this.#waiting.size + this.#withoutSlot.size > 0;
+    return !isQueued && decideWakes({ memory, startingIds, waiting, turns: [] }).admitted.length === count;
+  }
+
   /** Calls `start` once the compute fits into memory. Throws `out-of-memory` or `WakeAbandoned`. */
   async withMemory<T>(request: WakeRequest, start: () => Promise<T>): Promise<T> {
     const { computes, now } = this.#context;

@@ -86,6 +86,34 @@ export interface BranchChange {
   readonly operationIds: readonly string[];
 }
 
+/** A request for a branch, after its branch point was found. */
+export interface BranchRequest {
+  readonly project: ProjectRow;
+  readonly options: BranchCreateOptions;
+  readonly endpointOptions: readonly EndpointOptions[];
+  /** The branch that the request names. It differs from `parent` if the point lies in an ancestor's history. */
+  readonly asked: BranchRow;
+  readonly parent: BranchRow;
+  readonly point: CopyPoint;
+  readonly isCatalogSeen: boolean;
+  readonly isCopy: boolean;
+}
+
+/** What distinguishes two branches with equal requests. */
+interface BranchIdentity {
+  readonly columns: Pick<BranchRow, 'id'> & Partial<BranchRow>;
+  /** The ID and address of the only endpoint, if they are already chosen. */
+  readonly endpoint?: Pick<EndpointRow, 'id' | 'address'>;
+  readonly firstPassword: NewRole | undefined;
+}
+
+/** Branches that are prepared before their request (spare-branches.ts). */
+export interface Spares {
+  /** Creates the requested branch from a spare. Resolves to undefined if that is not possible. */
+  take(request: BranchRequest): Promise<BranchChange | undefined>;
+  noteCreation(request: BranchRequest, created: BranchChange): void;
+}
+
 type ListQuery = QueryOf<'GET /projects/:project/branches'>;
 type SortedQuery = ListQuery & Required<Pick<ListQuery, 'sort_by' | 'sort_order'>>;
 
@@ -110,6 +138,8 @@ export class Branches {
   readonly shardCuts: ShardCuts;
   readonly shardCopies: ShardCopies;
   readonly temporary: TemporaryBranches;
+  /** `Control` sets this. */
+  spares: Spares | undefined;
   /** Serializes timeline removals per project, so that a child's timeline is removed before its parent's. */
   readonly #removals = new KeyedMutex();
   /**
@@ -256,7 +286,7 @@ export class Branches {
     findPoint = (parent: BranchRow, at: PointOptions): Promise<CopyPoint> => this.shardCuts.find(parent, at),
   ): Promise<BranchChange> {
     refuseUnsupported(options, endpointOptions);
-    const { metadata, operations, now } = this.#context;
+    const { metadata, operations } = this.#context;
     this.refuseNameInUse(project.id, options.name);
     const asked = this.ready(project.id, options.parent_id ?? this.defaultBranch(project.id).id);
     // Refresh the stored copy of the parent's roles and databases before reading its head LSN. Every role and database
@@ -271,48 +301,64 @@ export class Branches {
     const parent = this.#parentFor(asked, point.branch);
 
     const isCopy = temporary !== undefined || options.isCopy === true;
-    const id = temporary?.id ?? newBranchId();
+    const request = { project, options, endpointOptions, asked, parent, point, isCatalogSeen, isCopy };
+    const createNew = async (): Promise<BranchChange> => {
+      const columns = temporary ?? { id: newBranchId() };
+      const firstPassword = await options.firstPassword;
+      const begun = metadata.transaction(() => {
+        if (temporary === undefined) requireCaller();
+        const endpoints = this.insert(request, { columns, firstPassword });
+        const operationId = operations.begin('create_branch', { projectId: project.id, branchId: columns.id });
+        return { endpoints, operationId };
+      });
+      await this.finishCreate(begun.operationId, columns.id);
+      const branch = this.get(project.id, columns.id);
+      return { branch, endpoints: begun.endpoints, operationIds: [begun.operationId] };
+    };
+    const created = (await this.spares?.take(request)) ?? (await createNew());
+    this.spares?.noteCreation(request, created);
+    return created;
+  }
+
+  /** Inserts the rows of a new branch, and returns its endpoints. Call it in a transaction. */
+  insert(request: BranchRequest, { columns, endpoint, firstPassword }: BranchIdentity): EndpointRow[] {
+    const { metadata, now } = this.#context;
+    const { project, options, asked, parent, point } = request;
+    const { id } = columns;
     const createdAt = now();
     const expiry = expiryAt(options.expires_at, createdAt);
-    const firstPassword = await options.firstPassword;
-    const begun = metadata.transaction(() => {
-      if (temporary === undefined) requireCaller();
-      this.refuseReplaced(parent);
-      this.refuseNameInUse(project.id, options.name);
-      const branch = insertBranch(metadata, {
-        id,
-        project_id: project.id,
-        ...startingAt(point.branch, point.lsn),
-        parent_id: parent.id,
-        parent_lsn: point.lsn,
-        parent_timestamp_us: point.timestampUs ?? null,
-        name: options.name ?? id,
-        ...protectionOf(metadata, options),
-        ...(isCopy && { copy_of: asked.id, restricted: this.get(project.id, asked.id).restricted }),
-        catalog_is_seen: point.isHead && isCatalogSeen ? 1 : 0,
-        disabled_subscriptions: this.#endpoints.records.subscriptionsOf(parent.id),
-        ids_ahead: sequenceOffsetAt(metadata, point.branch, point.lsn),
-        ids_apart: options.disjoint_sequences === true ? allocateSequenceOffset(metadata, project.id) : 0,
-        annotation: JSON.stringify(options.annotation ?? {}),
-        ...temporary,
-        ...ownerOf(options.owner ?? asked),
-        // A child branch without an expiration time of its own inherits its parent's.
-        ...(expiry ?? { expires_at: parent.expires_at, ttl_seconds: parent.ttl_seconds }),
-        created_at: createdAt,
-      });
-      assertMayExpire(metadata, branch);
-      assertWithinSandbox(metadata, branch);
-      // For a point-in-time connection, copy the roles and passwords of the branch that the client named, even if the
-      // point lies in an ancestor's history.
-      this.#catalog.inherit(id, asked, point, temporary === undefined ? parent : asked);
-      if (firstPassword !== undefined) this.#catalog.setFirstPassword(branch, firstPassword);
-      const endpoints = endpointOptions.map((each) => this.#endpoints.records.insert(project, id, each));
-      this.shardCopies.insert(id, point.cut);
-      const operationId = operations.begin('create_branch', { projectId: project.id, branchId: id });
-      return { endpoints, operationId };
+    this.refuseReplaced(parent);
+    this.refuseNameInUse(project.id, options.name);
+    const branch = insertBranch(metadata, {
+      project_id: project.id,
+      ...startingAt(point.branch, point.lsn),
+      parent_id: parent.id,
+      parent_lsn: point.lsn,
+      parent_timestamp_us: point.timestampUs ?? null,
+      name: options.name ?? id,
+      ...protectionOf(metadata, options),
+      ...(request.isCopy && { copy_of: asked.id, restricted: this.get(project.id, asked.id).restricted }),
+      catalog_is_seen: point.isHead && request.isCatalogSeen ? 1 : 0,
+      disabled_subscriptions: this.#endpoints.records.subscriptionsOf(parent.id),
+      ids_ahead: sequenceOffsetAt(metadata, point.branch, point.lsn),
+      ids_apart: options.disjoint_sequences === true ? allocateSequenceOffset(metadata, project.id) : 0,
+      annotation: JSON.stringify(options.annotation ?? {}),
+      ...columns,
+      ...ownerOf(options.owner ?? asked),
+      // A child branch without an expiration time of its own inherits its parent's.
+      ...(expiry ?? { expires_at: parent.expires_at, ttl_seconds: parent.ttl_seconds }),
+      created_at: createdAt,
     });
-    await this.finishCreate(begun.operationId, id);
-    return { branch: this.get(project.id, id), endpoints: begun.endpoints, operationIds: [begun.operationId] };
+    assertMayExpire(metadata, branch);
+    assertWithinSandbox(metadata, branch);
+    // For a point-in-time connection, copy the roles and passwords of the branch that the client named, even if the
+    // point lies in an ancestor's history.
+    this.#catalog.inherit(id, asked, point, branch.kind === 'branch' ? parent : asked);
+    if (firstPassword !== undefined) this.#catalog.setFirstPassword(branch, firstPassword);
+    const { records } = this.#endpoints;
+    const endpoints = request.endpointOptions.map((each) => records.insert(project, id, each, undefined, endpoint));
+    this.shardCopies.insert(id, point.cut);
+    return endpoints;
   }
 
   /**

@@ -62,6 +62,12 @@ export interface LifecycleParts {
   readonly shards: ShardEndpoints;
 }
 
+/** A compute that was started before its endpoint became a user's (branches/spare-branches.ts). */
+export interface EarlyStart {
+  readonly spec: ComputeSpec;
+  readonly compute: StartedCompute;
+}
+
 /** The gateways of a cluster's agents, which admit clients without involving the control plane. */
 export interface RemoteGateways {
   /** Stops admitting clients to the endpoint's compute. Never rejects. */
@@ -226,6 +232,15 @@ export class EndpointLifecycle {
     const starting = this.#beginStart(row, 'start');
     starting.keep();
     return [starting.operationId];
+  }
+
+  /** Admits and records an early start like any other. If that fails, as it does beyond a quota, stops the compute. */
+  async takeOver(row: EndpointRow, early: EarlyStart): Promise<void> {
+    try {
+      await this.#beginStart(row, 'start', early).wait(undefined);
+    } catch {
+      await this.#locks.run(row.id, () => this.#context.computes.kill(row.id, false));
+    }
   }
 
   /**
@@ -589,7 +604,7 @@ export class EndpointLifecycle {
     });
   }
 
-  #beginStart(row: EndpointRow, what: 'start' | 'wake'): PendingStart {
+  #beginStart(row: EndpointRow, what: 'start' | 'wake', early?: EarlyStart): PendingStart {
     const { operations, disk, ownership, config, now } = this.#context;
     if (ownership?.replaced !== undefined) throw ownership.replaced;
     refuseDisabled(row);
@@ -601,7 +616,7 @@ export class EndpointLifecycle {
     const isWanted = (): boolean => this.#starting.get(row.id) === pending && pending.isWanted;
     const start = () =>
       this.computeQuotas.admit(row, (refusal) =>
-        this.#locks.run(row.id, () => this.#startNow(operationId, row, isWanted, refusal)),
+        this.#locks.run(row.id, () => this.#startNow(operationId, row, isWanted, refusal, early)),
       );
     const done = this.#beforeStart(row)?.then(start) ?? start();
     const pending = new PendingStart(operationId, done);
@@ -633,6 +648,7 @@ export class EndpointLifecycle {
     row: EndpointRow,
     isWanted: () => boolean,
     refusal?: StrataError,
+    early?: EarlyStart,
   ): Promise<StartedCompute> {
     const { metadata, operations, computes, now } = this.#context;
     const { id: endpointId, project_id: projectId } = row;
@@ -642,12 +658,14 @@ export class EndpointLifecycle {
       const writeRefusal = measuring && (await measuring);
       const current = this.#records.row(endpointId);
       if (current !== undefined) this.#records.limitSize(current);
-      spec = { ...this.#specs.ofEndpoint(endpointId), ...(writeRefusal && { writeRefusal }) };
+      spec = { ...(early?.spec ?? this.#specs.ofEndpoint(endpointId)), ...(writeRefusal && { writeRefusal }) };
+      if (early !== undefined && writeRefusal !== undefined) await computes.refuseWrites(endpointId, writeRefusal);
       const started = spec.shard === undefined ? computes.start(spec) : this.shardStarts.start(spec);
-      const compute = await started.catch((error: unknown) => {
+      const running = await started.catch((error: unknown) => {
         const { disk } = this.#context;
         throw disk !== undefined && (isDiskFull(error) || disk.level === 'exhausted') ? disk.error(error) : error;
       });
+      const compute = { ...early?.compute, ...running };
       if (compute.catalog === undefined || spec.catalog === undefined) return compute;
       try {
         if (!(await this.#catalog.replaceWithdrawn(spec.branchId, compute.catalog, spec.catalog))) return compute;

@@ -164,7 +164,13 @@ export class EndpointRecords {
    * Inserts the endpoint's row. Call it in a transaction. The compute starts when the first client connects or `start`
    * is called.
    */
-  insert(project: ProjectRow, branchId: string, options: EndpointOptions, source = BY_USER): EndpointRow {
+  insert(
+    project: ProjectRow,
+    branchId: string,
+    options: EndpointOptions,
+    source = BY_USER,
+    names?: Pick<EndpointRow, 'id' | 'address'>,
+  ): EndpointRow {
     const { metadata } = this.#context;
     const { type = 'read_write' } = options;
     const existing = this.writerOf(branchId);
@@ -173,8 +179,8 @@ export class EndpointRecords {
     }
     const now = this.#context.now();
     const row: EndpointRow = {
-      id: newEndpointId(),
-      address: newEndpointAddress(metadata),
+      id: names?.id ?? newEndpointId(),
+      address: names === undefined ? newEndpointAddress(metadata) : names.address,
       project_id: project.id,
       branch_id: branchId,
       type,

@@ -28,6 +28,7 @@ export const PURPOSES = {
   fast_forward: 'fast-forward or its undo',
   schema_reset: 'schema reset',
   follow: 'following a source',
+  spare: 'prepared for its next branch',
 } as const;
 
 export type Purpose = keyof typeof PURPOSES;

@@ -19,7 +19,12 @@ import { allBranches, describe, type ReconcileContext, type RecoveredTimeline } 
 import { ownerOfTimeline } from '../../control/metadata/conditions.ts';
 
 /** The temporary branches whose timeline a job gives to a user's branch. */
-const SWITCHED_TO: readonly (string | null)[] = ['upgrade', 'fast_forward', 'schema_reset'] satisfies Purpose[];
+const SWITCHED_TO: readonly (string | null)[] = [
+  'upgrade',
+  'fast_forward',
+  'schema_reset',
+  'spare',
+] satisfies Purpose[];
 
 /** A change of build compares recorded collation versions, which do not show a rebuild that was interrupted. */
 const REINDEX_ADVICE = 'run REINDEX DATABASE in each of its databases';

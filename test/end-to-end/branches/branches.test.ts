@@ -49,6 +49,36 @@ describe('branches can be created at any point in history, and are isolated', ()
     assert.equal(await platform.psql('SELECT count(*) FROM orders'), '0');
   });
 
+  test('a branch from a spare has only its own rows and password', async () => {
+    await platform.psql('CREATE TABLE series WITH (autovacuum_enabled = off) AS SELECT 0 AS n');
+    const { projects } = (await platform.api('GET', '/projects')).body as { projects: [{ id: string }] };
+    type Created = {
+      endpoints: [{ id: string; current_state: string }];
+      connection_uris: [{ connection_uri: string }];
+    };
+    const create = async () =>
+      (await platform.api('POST', `/projects/${projects[0].id}/branches`, { endpoints: [{ type: 'read_write' }] }))
+        .body as Created;
+    const parentPassword = new URL(platform.connectionString).password;
+    // The parent's background processes can write WAL, which begins a new series.
+    for (let count = 1, isSpare = false; !isSpare; count++) {
+      assert(count < 12, 'a branch comes from a spare');
+      const { endpoints, connection_uris: uris } = await create();
+      const uri = uris[0].connection_uri;
+      isSpare = endpoints[0].current_state === 'active';
+      await platform.psql(`INSERT INTO series VALUES (${count})`, uri);
+      assert.equal(await platform.psql('SELECT count(*), sum(n) FROM series', uri), `2|${count}`);
+      const inherited = Object.assign(new URL(uri), { password: parentPassword }).href;
+      await assert.rejects(platform.psql('SELECT 1', inherited), /password authentication failed/);
+      if (!isSpare) continue;
+      await platform.cli(['endpoints', 'suspend', endpoints[0].id]);
+      assert.equal(await platform.psql('SELECT sum(n) FROM series', uri), String(count));
+    }
+    await platform.psql('INSERT INTO series VALUES (100)');
+    const { connection_uris: uris } = await create();
+    assert.equal(await platform.psql('SELECT sum(n) FROM series', uris[0].connection_uri), '100');
+  });
+
   test('sibling branches share cached pages, and keep working when that cache is deleted', async () => {
     await platform.psql(`CREATE TABLE shared WITH (autovacuum_enabled = off) AS
       SELECT n, repeat('x', 500) AS pad FROM generate_series(1, 30000) n`); // 2,000 pages without hint bits
