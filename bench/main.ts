@@ -15,6 +15,7 @@ import { busyBranches } from './compute/busy-branches.ts';
 import { busyParent } from './branches/busy-parent.ts';
 import { overload } from './compute/overload.ts';
 import { changes } from './storage/changes.ts';
+import { clones } from './branches/clones.ts';
 import { cluster } from './cluster/cluster.ts';
 import { commitLatency } from './storage/commit-latency.ts';
 import { computeCache } from './compute/compute-cache.ts';
@@ -113,6 +114,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   'new-branch': newBranch,
   'busy-parent': busyParent,
   changes,
+  clones,
   masks,
   'masks-large-refresh': masksLargeRefresh,
   'many-projects': manyProjects,
@@ -152,7 +154,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
 
 const KNOWN = [...Object.keys(PART_QUESTIONS), ...Object.keys(QUESTIONS)];
 /** These take too long or too much disk space for a default run, or need root. */
-const ONLY_BY_NAME = ['large-database', 'cloud-disk'];
+const ONLY_BY_NAME = ['large-database', 'cloud-disk', 'clones', 'leases', 'agents'];
 
 interface Options {
   readonly quick: boolean;

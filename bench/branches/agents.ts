@@ -2,20 +2,22 @@
  * How fast can agents explore a tree of branches? Each step creates a branch, connects, changes the schema, writes, and
  * runs a query whose result is checked. Strata runs with its default settings, through the API and connection strings.
  *
- * The baseline is CREATE DATABASE … TEMPLATE with the faster of its two strategies. It copies the whole database, so it
- * stops at a limit of time or disk space, and its rate is that of the steps that it has done.
+ * The baseline is CREATE DATABASE … TEMPLATE with the faster of its two strategies, of which FILE_COPY clones
+ * (harness/cloning.ts). It stops at a limit of time, and its rate is that of the steps that it has done.
  *
  * STRATA_BENCH_AGENT_MB sets the size of the data.
  */
 import { statfsSync } from 'node:fs';
+import { tmpdir } from 'node:os';
 import { Client } from 'pg';
 import { formatBytes } from '../../src/base/format.ts';
 import { TestPlatform, waitUntil } from '../../test/harness/platform.ts';
 import { type Branching, growTree, type Shape, type TreeRun } from './agent-tree.ts';
+import { CLONING_VERSION, withCloningVanilla } from '../harness/cloning.ts';
 import { elapsedMs, type Row } from '../harness/measure.ts';
 import { OrderEntry } from './order-entry.ts';
 import { type PeakUsage, withPeakUsage } from './peak-usage.ts';
-import { type Vanilla, withVanilla } from '../harness/vanilla.ts';
+import type { Vanilla } from '../harness/vanilla.ts';
 
 const SHAPES: readonly Shape[] = [
   { name: 'shallow', workerCount: 5, stepsPerWorker: 20, depthMax: 4, writeCount: 25, prunedShare: 0.2 },
@@ -23,8 +25,6 @@ const SHAPES: readonly Shape[] = [
   { name: 'wide', workerCount: 10, stepsPerWorker: 100, depthMax: 1, writeCount: 50, prunedShare: 0 },
 ];
 const QUICK_DIVISOR = 20;
-/** The fraction of the free disk space that plain Postgres, the baseline, may fill with database copies. */
-const BASELINE_DISK_SHARE = 0.5;
 const CLEANUP_TIMEOUT_MS = 300_000;
 const MB = 1024 ** 2;
 
@@ -43,8 +43,10 @@ export async function agents({ quick }: { readonly quick: boolean }): Promise<Ro
     ...shape,
     stepsPerWorker: shape.stepsPerWorker / (quick ? QUICK_DIVISOR : 1),
   }));
-  const baseline = await withVanilla((vanilla) => runBaseline(vanilla, data, shapes, quick ? 2 : 10));
-  const results = await runStrata(data, shapes);
+  const { baseline, results } = await withCloningVanilla(async (vanilla) => ({
+    baseline: await runBaseline(vanilla, data, shapes, quick ? 2 : 30),
+    results: await runStrata(data, shapes),
+  }));
   return shapes.flatMap((shape, index) => {
     const [vanilla, strata] = [baseline.results[index]!, results[index]!];
     const stopped = vanilla.stepCount < strata.stepCount;
@@ -67,7 +69,7 @@ export async function agents({ quick }: { readonly quick: boolean }): Promise<Ro
       isRate: true,
       note: `${formatBytes(baseline.sizeBytes)} of data; vanilla with ${baseline.strategy} ${steps}`,
     };
-    return [rate, peak('memory', 'memoryBytes'), peak('disk', 'diskBytes')];
+    return [rate, peak('memory', 'memoryBytes'), peak('disk growth', 'diskBytes')];
   });
 }
 
@@ -78,7 +80,7 @@ async function runBaseline(
   secondsMax: number,
 ): Promise<Baseline> {
   const connect = async (database: string): Promise<Client> => {
-    const url = Object.assign(new URL(vanilla.connectionString), { pathname: database, search: 'sslmode=no-verify' });
+    const url = new URL(database, vanilla.connectionString);
     const client = new Client({ connectionString: url.href });
     await client.connect();
     return client;
@@ -99,33 +101,37 @@ async function runBaseline(
     if (ms < fastestMs) [strategy, fastestMs] = [each, ms];
   }
   let nameCount = 0;
-  let copyCount = 0;
   const system: Branching<string> = {
     root: 'root',
     connect,
     async create(parent) {
       const name = `copy_${nameCount++}`;
-      copyCount++;
       await run(`CREATE DATABASE ${name} TEMPLATE ${parent} STRATEGY ${strategy}`);
       return name;
     },
-    async remove(name) {
-      await run(`DROP DATABASE ${name}`);
-      copyCount--;
-    },
+    remove: (name) => run(`DROP DATABASE ${name}`),
   };
-  const { bavail, bsize } = statfsSync(vanilla.dataDir);
-  const diskBytesMax = bavail * bsize * BASELINE_DISK_SHARE;
   const results: Result[] = [];
   for (const shape of shapes) {
     const deadlineMs = performance.now() + secondsMax * 1000;
-    const mustStop = (): boolean => performance.now() > deadlineMs || (copyCount + 1) * sizeBytes > diskBytesMax;
+    const mustStop = (): boolean => performance.now() > deadlineMs;
     const server = { pid: vanilla.pid, directory: vanilla.dataDir };
-    const { left, ...result } = await withPeakUsage(server, () => growTree(system, data, shape, mustStop));
+    const { left, ...result } = await withPeakUsage(
+      server,
+      () => growTree(system, data, shape, mustStop),
+      diskGrowth(),
+    );
     results.push(result);
     await Promise.all(left.map((name) => system.remove(name)));
   }
-  return { strategy, sizeBytes, limits: `no new step after ${secondsMax} s or ${formatBytes(diskBytesMax)}`, results };
+  return { strategy, sizeBytes, limits: `no new step after ${secondsMax} s`, results };
+}
+
+/** Measures the growth of the file system from now on, because `du` counts the shared blocks of each clone. */
+function diskGrowth(): (directory: string) => Promise<number> {
+  const freeBytes = (directory: string): number => statfsSync(directory).bfree * statfsSync(directory).bsize;
+  const before = freeBytes(tmpdir());
+  return async (directory) => before - freeBytes(directory);
 }
 
 interface StrataBranch {
@@ -134,7 +140,7 @@ interface StrataBranch {
 }
 
 async function runStrata(data: OrderEntry, shapes: readonly Shape[]): Promise<Result[]> {
-  const platform = await TestPlatform.start();
+  const platform = await TestPlatform.start({ args: ['--pg-version', String(CLONING_VERSION)] });
   try {
     const call = async <T>(method: string, path: string, request?: object): Promise<T> => {
       const { status, body } = await platform.api(method, path, request);
@@ -164,7 +170,7 @@ async function runStrata(data: OrderEntry, shapes: readonly Shape[]): Promise<Re
     const results: Result[] = [];
     for (const shape of shapes) {
       const server = { pid: platform.pid, directory: platform.dataDir };
-      const { left, ...result } = await withPeakUsage(server, () => growTree(system, data, shape));
+      const { left, ...result } = await withPeakUsage(server, () => growTree(system, data, shape), diskGrowth());
       console.error(`  ${shape.name}: ${result.stepCount} steps in ${result.seconds.toFixed(1)} s`);
       results.push(result);
       if (shape === shapes.at(-1)) break;

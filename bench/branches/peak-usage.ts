@@ -20,11 +20,12 @@ const PAUSE_MS_MIN = 2_000;
 export async function withPeakUsage<T>(
   server: { readonly pid: number; readonly directory: string },
   work: () => Promise<T>,
+  diskBytesOf: (directory: string) => Promise<number> = allocatedBytes,
 ): Promise<T & PeakUsage> {
   const peak = { memoryBytes: 0, diskBytes: 0 };
   const sample = async (): Promise<void> => {
     peak.memoryBytes = Math.max(peak.memoryBytes, treeMemory(server.pid));
-    peak.diskBytes = Math.max(peak.diskBytes, await allocatedBytes(server.directory));
+    peak.diskBytes = Math.max(peak.diskBytes, await diskBytesOf(server.directory));
   };
   const done = new AbortController();
   const sampling = (async () => {

@@ -7,6 +7,7 @@ import { randomUUID } from 'node:crypto';
 import { createRequire } from 'node:module';
 import { Client } from 'pg';
 import { startStrata } from '../../src/library/strata.ts';
+import { CLONING_VERSION } from '../harness/cloning.ts';
 
 export type Contender = { readonly megabytes: number } & (
   | { readonly kind: 'strata'; readonly dataDir: string; readonly poolSize?: number }
@@ -34,7 +35,7 @@ const ROWS_PER_MB = 1000;
 export async function openSource(contender: Contender): Promise<Source> {
   const seed = seedSql(contender.megabytes);
   if (contender.kind === 'strata') {
-    const strata = await startStrata({ dataDir: contender.dataDir });
+    const strata = await startStrata({ dataDir: contender.dataDir, pgVersion: CLONING_VERSION });
     const setup = (url: string) => execute(url, ...seed);
     const template = await strata.template({ key: seed.join(), setup, poolSize: contender.poolSize });
     const copy = () => template.lease().then((lease) => connect(lease.url, () => lease.release()));
@@ -64,7 +65,7 @@ export async function readFirstRow(copy: Copy): Promise<void> {
   assert.deepEqual((await copy.query('SELECT stock FROM items WHERE id = 1')).rows, [{ stock: 0 }]);
 }
 
-export async function execute(url: string, ...statements: string[]): Promise<void> {
+async function execute(url: string, ...statements: string[]): Promise<void> {
   await using client = await connect(url);
   for (const sql of statements) await client.query(sql);
 }

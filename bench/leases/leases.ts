@@ -1,7 +1,7 @@
 /**
  * Compares ways to give each test its own database: the library's leases, `CREATE DATABASE … TEMPLATE` and PGlite's
- * `clone()`. Plain Postgres runs without fsync and full-page writes, with the faster of its copy strategies. Strata
- * runs as the built package.
+ * `clone()`. Plain Postgres runs without fsync and full-page writes, with the faster of its copy strategies, of which
+ * `file_copy` clones (harness/cloning.ts). Strata runs as the built package.
  */
 import assert from 'node:assert/strict';
 import { execFileSync, fork } from 'node:child_process';
@@ -13,9 +13,10 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { findPlatform } from '../../src/cli/client/platform.ts';
 import { runDirectoryOf } from '../../src/orchestration/host/platform-directory.ts';
 import { waitUntil } from '../../test/harness/platform.ts';
+import { withCloningVanilla } from '../harness/cloning.ts';
 import { elapsedMs, median, type Row } from '../harness/measure.ts';
-import { withVanilla } from '../harness/vanilla.ts';
-import { type Contender, execute, openSource, readFirstRow } from './contenders.ts';
+import type { Vanilla } from '../harness/vanilla.ts';
+import { type Contender, openSource, readFirstRow } from './contenders.ts';
 
 /** Only this benchmark needs PGlite, so it is installed for each run. */
 const PGLITE = '@electric-sql/pglite@0.6.4';
@@ -42,18 +43,12 @@ interface Setting {
 
 /** Compares Strata's test databases with Postgres' template databases: tests per second, and time to the first row. */
 export function leases({ quick }: { readonly quick: boolean }): Promise<Row[]> {
-  return withDataDirectory((dataDir) =>
-    withVanilla(async ({ connectionString: url }) => {
-      await execute(
-        url,
-        'ALTER SYSTEM SET fsync = off',
-        'ALTER SYSTEM SET full_page_writes = off',
-        'SELECT pg_reload_conf()',
-      );
+  const measure = ({ connectionString: url }: Vanilla): Promise<Row[]> =>
+    withDataDirectory(async (dataDir) => {
       const setting = { quick, dataDir, url };
       return [await throughput(setting), ...(await latencies(setting))];
-    }),
-  );
+    });
+  return withCloningVanilla(measure, { fsync: 'off', full_page_writes: 'off' });
 }
 
 /** Measures the test platform's startup and its growth during many tests, and PGlite for comparison. */
