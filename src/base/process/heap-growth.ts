@@ -11,6 +11,9 @@ const GROWTH_PERCENT: Readonly<Record<string, number>> = {
   // for every few megabytes of such data.
   pageserver: 300,
   safekeeper: 300,
+  // The same holds for the rows that these workers pass on.
+  'follow worker': 300,
+  'mask worker': 300,
   // By default, V8 lets garbage grow to several times the rows that a merge holds.
   'merge worker': 50,
 };
