@@ -5,7 +5,7 @@
  */
 import { createLog } from '../../src/base/log.ts';
 import type { TimelinesOptions } from '../../src/pageserver/store/timelines.ts';
-import { threadCount } from '../../src/pageserver/thread-pool.ts';
+import { threadCount } from '../../src/pageserver/thread-count.ts';
 import { ThreadFlusher } from '../../src/pageserver/upkeep/flusher.ts';
 import { elapsedMs, median, type Row } from '../harness/measure.ts';
 import { branchOf } from './ingest.ts';

@@ -37,7 +37,7 @@ import { removeUnfinished, restoreAtStart, restoreTimeline } from './remote/rest
 import { type StoreLimits, Timelines, type TimelinesOptions } from './store/timelines.ts';
 import { TenantRemotes } from './tenants/tenant-remotes.ts';
 import { Tenants } from './tenants/tenants.ts';
-import { threadCount } from './thread-pool.ts';
+import { threadCount } from './thread-count.ts';
 import { readWalOfAny, WalReceiver } from './ingest/wal-receiver.ts';
 
 export interface PageserverConfig {

@@ -2,6 +2,7 @@
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
 import { rulesOf, Servers } from '../../../test/harness/masks/masked-copies.ts';
+import { PoolThread } from '../../base/process/thread-pool.ts';
 
 const servers = new Servers();
 before(() => servers.start());
@@ -68,4 +69,22 @@ test('a check that reads an earlier table passes, although tables are copied in 
   const { writtenRowCount } = await copy.fill(rulesOf({ people: COLUMNS, totals: { n: 'keep' } }));
   assert.equal(writtenRowCount, 1001);
   assert.deepEqual(await copy.inCopy('SELECT count(*)::int FROM people, totals'), [[1000]]);
+});
+
+test('threads mask the rows of many lanes as one thread does', async (context) => {
+  const copy = await servers.create(`
+    CREATE TABLE people (id int, email text, note text) ${SPARSE}; INSERT INTO people ${PEOPLE};
+    CREATE TABLE names AS SELECT E'Zoë\\tzqxj' || n AS name FROM generate_series(1, 50) AS n`);
+  const rules = rulesOf({ people: COLUMNS, names: { name: 'text' } });
+  const rows = async () => {
+    await copy.fill(rules);
+    return copy.inCopy('SELECT people::text FROM people UNION ALL SELECT name FROM names ORDER BY 1');
+  };
+  const expected = await rows();
+  process.env['STRATA_TEST_MASK_LANE_COUNT'] = '6';
+  context.after(() => delete process.env['STRATA_TEST_MASK_LANE_COUNT']);
+  const run = context.mock.method(PoolThread.prototype, 'run');
+  assert.deepEqual(await rows(), expected);
+  const results = await Promise.all(run.mock.calls.map(({ result }) => result!));
+  assert(results.length > 3 && !results.includes(undefined), 'the threads have masked the batches');
 });

@@ -8,12 +8,14 @@
 import { availableParallelism } from 'node:os';
 import type { Client } from 'pg';
 import { allDone } from '../../base/concurrency/all-done.ts';
+import { tunable } from '../../base/process/tunable.ts';
 import { type Extent, inRange, isSmall, type Range, Ranges } from '../../pg-tools/table-ranges.ts';
 import type { CopyJournal } from '../core/copy-journal.ts';
 import { RejectedWrite } from '../core/rejected-write.ts';
 import type { Target } from '../core/sessions.ts';
 import type { Part } from '../plan/catalog.ts';
 import type { RowWork } from './row-work.ts';
+import { type MaskThreads, maskThreads } from './table-mask.ts';
 
 /** A pair of sessions that writes one range at a time. */
 export interface Lane {
@@ -38,8 +40,9 @@ interface SourcePart {
   readonly extent: Extent;
 }
 
-/** One thread masks the rows of all lanes, and cannot keep more of them busy. */
-const LANES_MAX = 4;
+const LANES_MAX = 16;
+/** One thread can mask the rows of this many lanes. Further lanes get a pool, with one thread for every two. */
+const UNTHREADED_LANES_MAX = 4;
 const WHOLE: Range = { start: 0, end: Number.MAX_SAFE_INTEGER };
 /** Each COPY can leave some pages unused, so the ranges of a table grow to this multiple of their usual size. */
 const GROWTH_MAX = 8;
@@ -62,16 +65,19 @@ export async function copyRanges(copy: RangeCopy, all: readonly RowWork[]): Prom
     // A filter that depends on the state of a session must select all of its rows in one.
     const shared = parts.filter(({ work }) => work.plan.table.filter?.dependsOn !== 'state');
     const left = rangesLeft(copy, shared);
+    const length = Math.min(tunable('MASK_LANE_COUNT', availableParallelism()), LANES_MAX);
+    await using cleanup = new AsyncDisposableStack();
+    const threads = length > UNTHREADED_LANES_MAX ? maskThreads(Math.ceil(length / 2)) : undefined;
+    cleanup.defer(() => threads?.stop());
     const inLane = async (): Promise<void> => {
       await using lane = await copy.openLane();
       // A failure ends the generator, and with it the other lanes.
-      for (const [each, range] of left) await copyRange(copy, lane, each, range);
+      for (const [each, range] of left) await copyRange(copy, lane, each, range, threads);
     };
     // A check can read a table that another lane has not finished. Continue in order, where a real fault recurs.
     const unlessRejected = (error: unknown): void => {
       if (!(error instanceof RejectedWrite)) throw error;
     };
-    const length = Math.min(availableParallelism(), LANES_MAX);
     await allDone(Array.from({ length }, () => inLane().catch(unlessRejected)));
   }
   for (const [each, range] of rangesLeft(copy, parts)) await copyRange(copy, copy.main, each, range);
@@ -91,8 +97,14 @@ function* rangesLeft({ database, journal }: RangeCopy, parts: readonly SourcePar
   }
 }
 
-async function copyRange(copy: RangeCopy, lane: Lane, { work, part, extent }: SourcePart, range: Range): Promise<void> {
-  const only = { relation: part, ...(range !== WHOLE && { conditions: [inRange(range, extent, 'ctid')] }) };
+async function copyRange(
+  copy: RangeCopy,
+  lane: Lane,
+  { work, part, extent }: SourcePart,
+  range: Range,
+  threads?: MaskThreads,
+): Promise<void> {
+  const only = { relation: part, threads, ...(range !== WHOLE && { conditions: [inRange(range, extent, 'ctid')] }) };
   let [rowCount, hasFailed] = [0, false];
   try {
     await copy.insert(lane, { ...work, only }, (count) => {

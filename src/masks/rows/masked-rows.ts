@@ -1,9 +1,7 @@
 /** Reads masked rows from the source, in COPY's text format. This is the only way by which rows reach the target. */
 import type { Client } from 'pg';
-import { alternativesOf, type MaskRule } from '../../api/masks/rules.ts';
 import { ROW_BYTES_MAX } from '../../api/merge/long-values.ts';
 import type { Cells } from '../../api/row-comparison.ts';
-import { StrataError } from '../../base/errors.ts';
 import { OWN_PATH } from '../../merge/core/owners-path.ts';
 import { copyLines } from '../../pg-tools/copy-out.ts';
 import { ownRows, quoteName } from '../../postgres/sql-text.ts';
@@ -11,11 +9,10 @@ import { USERS_PATH, withoutValues } from '../core/sessions.ts';
 import { readsRow } from '../plan/cases.ts';
 import { nameOf, type Relation, type Table } from '../plan/catalog.ts';
 import type { ColumnPlan } from '../plan/mask-plan.ts';
-import { byteMask } from '../values/byte-masks.ts';
-import { isComputed, isNested, type ValueMask, valueMask, type ValueShape } from '../values/value-mask.ts';
+import { NULL, unescaped } from './batch-masks.ts';
 import { largestRowError } from './largest-row.ts';
-import { type FieldMask, maskLines } from './masked-lines.ts';
 import { withSeedValues } from './seed-rows.ts';
+import { type MaskThreads, TableMask } from './table-mask.ts';
 
 /** Some rows of a table or partition. */
 export interface RowSet {
@@ -27,18 +24,11 @@ export interface RowSet {
   readonly filter?: string;
   /** If true, a row above the size limit is left out. Otherwise it is an error. */
   readonly isSample?: boolean;
+  readonly threads?: MaskThreads | undefined;
 }
 
-type Masks = readonly (FieldMask | undefined)[];
-
-const NULL = '\\N';
-const IS_ENCODED = /[\\\x80-\xff]/;
-const NEEDS_ENCODING = /[^ -[\]-~]/;
-const ESCAPES: Readonly<Record<string, string>> = { b: '\b', f: '\f', n: '\n', r: '\r', t: '\t', v: '\v', '\\': '\\' };
-const ESCAPED: Readonly<Record<string, string>> = { '\n': '\\n', '\r': '\\r', '\t': '\\t', '\\': '\\\\' };
-
 /** The masks of each session's last read. Masks cache their results, and the next range of a table reuses them. */
-const lastMasks = new WeakMap<Client, { columns: readonly ColumnPlan[]; secret: string; masks: Masks }>();
+const lastMasks = new WeakMap<Client, { columns: readonly ColumnPlan[]; secret: string; mask: TableMask }>();
 
 /** Yields batches of whole lines. `table` is the table of the plan, with its filter. */
 export function maskedRows(
@@ -55,10 +45,10 @@ async function* rowsByRules(
   source: Client,
   table: Table,
   columns: readonly ColumnPlan[],
-  { relation, conditions, limit, isSample = false, filter = table.filter?.condition }: RowSet,
+  { relation, conditions, limit, threads, isSample = false, filter = table.filter?.condition }: RowSet,
   secret: string,
 ): AsyncGenerator<Buffer> {
-  const masks = masksOf(source, table, columns, secret);
+  const mask = maskOf(source, table, columns, secret);
   const cells = columns.map(({ select }) => select).join(', ');
   const from = `FROM ${ownRows(relation)} AS ${quoteName(table.name)}`;
   // IS TRUE keeps the planner from using an index for the filter instead of the rows' positions.
@@ -74,7 +64,7 @@ async function* rowsByRules(
     // table.
     await source.query(`${USERS_PATH}; SET enable_seqscan = ${conditions === undefined}`);
     for await (const batch of copyLines(source, limit === undefined ? query : `${query} LIMIT ${limit}`, sizeLimit)) {
-      if (!isTooLarge) yield masks.length === 0 ? batch : maskLines(batch, masks, masks.length === columns.length);
+      if (!isTooLarge) yield await mask.apply(batch, threads);
     }
     if (isTooLarge) throw await largestRowError(source, relation, columns, queryOf);
     await source.query(`${OWN_PATH}; RESET enable_seqscan`);
@@ -97,55 +87,11 @@ export function lineCountOf(batch: Buffer): number {
   return count;
 }
 
-/** Returns the masks up to that of the last masked column. */
-function masksOf(source: Client, table: Table, columns: readonly ColumnPlan[], secret: string): Masks {
+function maskOf(source: Client, table: Table, columns: readonly ColumnPlan[], secret: string): TableMask {
   const last = lastMasks.get(source);
-  if (last?.columns === columns && last.secret === secret) return last.masks;
-  const masks = columns.map(({ rule, shape, column }) =>
-    ruleMask(rule, shape, `${nameOf(table)}.${column.name}`, secret),
-  );
-  while (masks.length > 0 && masks.at(-1) === undefined) masks.pop();
-  lastMasks.set(source, { columns, secret, masks });
-  return masks;
-}
-
-/** Returns what turns a field from the source into the masked one, or undefined if they are the same. */
-function ruleMask(rule: MaskRule, shape: ValueShape, column: string, secret: string): FieldMask | undefined {
-  if (rule.kind === 'sql') return rule.mask && ruleMask(rule.mask, shape, column, secret);
-  if (isComputed(rule)) {
-    const mask = fieldMask(valueMask(rule, shape, secret), column, isNested(rule, shape));
-    return { mask, shortcut: byteMask(rule, shape, secret) };
-  }
-  if (rule.kind !== 'cases') return undefined;
-  const masks = alternativesOf(rule).map((each) => ruleMask(each, shape, column, secret)?.mask ?? String);
-  const mask: ValueMask = (field) => {
-    if (field === NULL) return field;
-    const end = field.indexOf(':');
-    return masks[Number(field.slice(0, end))]!(field.slice(end + 1));
-  };
-  return { mask, shortcut: undefined };
-}
-
-/**
- * Wraps a mask so that it reads and writes fields in COPY's text format. A field without escapes needs none after
- * masking, unless it is an array or a JSON document (`isNested`).
- */
-function fieldMask(mask: ValueMask, column: string, isNested: boolean): ValueMask {
-  return (field) => {
-    if (field === NULL) return field;
-    const isEncoded = IS_ENCODED.test(field);
-    let masked: string;
-    try {
-      masked = mask(isEncoded ? unescaped(Buffer.from(field, 'latin1').toString()) : field);
-    } catch {
-      // Discard the original error, because it may quote the unmasked value.
-      throw new StrataError('conflict', `could not mask a value of column ${column}: choose another rule`);
-    }
-    if (!(isEncoded || isNested) || !NEEDS_ENCODING.test(masked)) return masked;
-    return Buffer.from(masked.replace(/[\n\r\t\\]/g, (character) => ESCAPED[character]!)).toString('latin1');
-  };
-}
-
-function unescaped(field: string): string {
-  return field.includes('\\') ? field.replace(/\\(.)/g, (_, letter: string) => ESCAPES[letter] ?? letter) : field;
+  if (last?.columns === columns && last.secret === secret) return last.mask;
+  const listed = columns.map(({ rule, shape, column }) => ({ rule, shape, name: `${nameOf(table)}.${column.name}` }));
+  const mask = new TableMask({ columns: listed, secret });
+  lastMasks.set(source, { columns, secret, mask });
+  return mask;
 }

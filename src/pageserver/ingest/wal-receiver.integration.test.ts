@@ -26,7 +26,7 @@ import { inspectDataDirectory } from '../import/import-check.ts';
 import { importDataDirectory } from '../import/import.ts';
 import { ALL_KEYS, CHECKPOINT_STATE_KEY, compareKeys, formatKey, KEY_KIND } from '../key.ts';
 import { type StoreLimits, Timelines } from '../store/timelines.ts';
-import { threadCount } from '../thread-pool.ts';
+import { threadCount } from '../thread-count.ts';
 import { Indexed } from '../timeline/indexed-timeline.ts';
 import { replayValue } from '../timeline/replay.ts';
 import type { Timeline } from '../timeline/timeline.ts';

@@ -1,6 +1,6 @@
 /** A worker thread of `PageThreads` (page-threads.ts). It builds pages from one plan at a time. */
 
-import { serveJobs } from '../thread-pool.ts';
+import { serveJobs } from '../../base/process/thread-pool.ts';
 import { PlanRunner } from '../timeline/page-plan.ts';
 import { replayValue } from '../timeline/replay.ts';
 import type { PageJob, PageJobResult } from './page-threads.ts';

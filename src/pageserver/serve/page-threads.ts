@@ -15,7 +15,7 @@ import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import type { WalVersions } from '../timeline/wal-versions.ts';
 import { withoutWaiting } from '../disk/kernel-cache.ts';
 import { WriteBuffer } from '../layers/write-buffer.ts';
-import { ThreadPool } from '../thread-pool.ts';
+import { ThreadPool } from '../../base/process/thread-pool.ts';
 import { PlanWriter } from '../timeline/page-plan.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 

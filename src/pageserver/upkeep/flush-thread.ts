@@ -1,7 +1,7 @@
 /** A worker thread of `ThreadFlusher` (flusher.ts). It writes copies of in-memory layers to layer files. */
 
 import { MemoryLayer } from '../layers/memory-layer.ts';
-import { serveJobs } from '../thread-pool.ts';
+import { serveJobs } from '../../base/process/thread-pool.ts';
 import { flushMemoryLayer } from '../timeline/flush.ts';
 import type { FlushJob, FlushResult } from './flusher.ts';
 

@@ -13,7 +13,7 @@ import type { Logger } from '../../base/log.ts';
 import { arenaOf, releaseArena } from '../layers/arena.ts';
 import type { LayerDescription } from '../layers/layer-format.ts';
 import type { MemoryLayer, MemoryLayerCopy } from '../layers/memory-layer.ts';
-import { ThreadPool } from '../thread-pool.ts';
+import { ThreadPool } from '../../base/process/thread-pool.ts';
 import { flushMemoryLayer, type FlushOptions } from '../timeline/flush.ts';
 
 export interface FlushJob {

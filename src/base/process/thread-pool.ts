@@ -1,15 +1,13 @@
 /**
- * A pool of worker threads that run jobs of one kind: flushes or building pages.
+ * A pool of worker threads that run jobs of one kind, such as flushing layers or masking rows.
  *
  * Threads are only an optimization. They share no mutable data with the main thread, and a job that fails for any
  * reason resolves to undefined, after which the main thread does the work itself. A thread starts only when all others
  * are busy.
  */
 
-import { availableParallelism } from 'node:os';
 import { parentPort, type Transferable, Worker } from 'node:worker_threads';
-import { StrataError } from '../base/errors.ts';
-import type { Logger } from '../base/log.ts';
+import type { Logger } from '../log.ts';
 
 interface JobMessage<Job> {
   readonly id: number;
@@ -27,18 +25,8 @@ export interface JobOutcome<Result> {
   readonly transfer?: Transferable[];
 }
 
-const DEFAULT_THREADS_MAX = 8;
-const THREADS_MAX = 64;
 /** After a thread has died, `ready` starts no other for this long. */
 const RESTART_DELAY_MS = 10_000;
-
-/** Returns the number of threads for each kind of work: `STRATA_PAGESERVER_THREADS`, or else half of the CPU cores. */
-export function threadCount(setting = process.env['STRATA_PAGESERVER_THREADS'] ?? ''): number {
-  if (setting.trim() === '') return Math.min(DEFAULT_THREADS_MAX, Math.floor(availableParallelism() / 2));
-  if (/^\s*\d+\s*$/.test(setting) && Number(setting) <= THREADS_MAX) return Number(setting);
-  const advice = `set it to a whole number from 0 to ${THREADS_MAX}, or unset it`;
-  throw new StrataError('bad-request', `STRATA_PAGESERVER_THREADS is ${JSON.stringify(setting)}; ${advice}`);
-}
 
 export class ThreadPool<Job, Result> {
   readonly #script: URL;
