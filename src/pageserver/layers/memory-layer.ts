@@ -256,17 +256,27 @@ export class MemoryLayer implements ValueSource {
    * continue after the layer is flushed and released.
    */
   *#keysWithin(arenas: readonly Arena[], range: KeyRange, floor: Lsn, lsn: Lsn): Generator<Key, undefined> {
-    const isWithin = (row: number): boolean => {
-      let entry = this.#keys.newestOf(row);
-      while (entry !== NONE && lsnOf(arenas, entry) > lsn) entry = olderThan(arenas, entry);
-      return entry !== NONE && lsnOf(arenas, entry) > floor;
-    };
+    const isWithin = (row: number): boolean => this.#hasEntryWithin(arenas, row, floor, lsn);
     for (const row of this.#keys.sorted(forksIn(range), isWithin)) {
       const key = this.#keys.keyOf(row);
       if (compareKeys(key, range.start) >= 0 && compareKeys(key, range.end) < 0) yield key;
     }
     this.#walkers--;
     return undefined;
+  }
+
+  /** Returns true if more than `count` keys of a kind have an entry with `floor < LSN <= lsn`. Sorts nothing. */
+  hasMoreKeysWithin(count: number, kind: Key['kind'], floor: Lsn, lsn: Lsn): boolean {
+    let left = count;
+    for (let row = this.#keys.count - 1; row >= left && left >= 0; row--)
+      if (this.#hasEntryWithin(this.#arenas, row, floor, lsn) && this.#keys.keyOf(row).kind === kind) left--;
+    return left < 0;
+  }
+
+  #hasEntryWithin(arenas: readonly Arena[], row: number, floor: Lsn, lsn: Lsn): boolean {
+    let entry = this.#keys.newestOf(row);
+    while (entry !== NONE && lsnOf(arenas, entry) > lsn) entry = olderThan(arenas, entry);
+    return entry !== NONE && lsnOf(arenas, entry) > floor;
   }
 
   /**

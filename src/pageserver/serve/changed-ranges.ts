@@ -11,11 +11,14 @@ import { LRUCache } from 'lru-cache';
 import { CHANGED_RANGE_WORDS as WORDS } from '../../api/bases.ts';
 import { toStrataError } from '../../base/errors.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
+import { KEY_KIND } from '../key.ts';
 import type { Timeline } from '../timeline/timeline.ts';
 import { ChangeScan, ownerOf, pathOf, type ScanBudget, TooManyChanges } from './changes.ts';
 
 /** The most key blocks of layer files that one search for changed pages may read. Each has a few thousand entries. */
 const KEY_BLOCKS_MAX = 128;
+/** Layer files of this size within the LSN range would almost certainly exceed one of the other limits. */
+const LAYER_BYTES_MAX = 32 * 1024 * 1024;
 const CACHE_BYTES_MAX = 16 * 1024 * 1024;
 /** The memory overhead of one cached list of changed blocks, excluding its block ranges. */
 const PART_BYTES = 256;
@@ -88,6 +91,7 @@ function bytesOf(parts: readonly Part[]): number {
 }
 
 async function scan(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn, budget: ScanBudget): Promise<Uint32Array> {
+  if (isPlainlyTooMuch(timeline, fromLsn, toLsn, budget)) throw new TooManyChanges('too much has been written');
   const changes = new ChangeScan(timeline, { fromLsn, toLsn, budget });
   const words: number[] = [];
   for (let piece = await changes.next(); piece !== undefined; piece = await changes.next()) {
@@ -98,6 +102,21 @@ async function scan(timeline: Timeline, fromLsn: Lsn, toLsn: Lsn, budget: ScanBu
   // during the search, and the list would then lack some changed blocks.
   for (const lsn of [fromLsn, toLsn]) ownerOf(timeline, lsn).assertReadable(lsn);
   return new Uint32Array(words);
+}
+
+/** Recognizes bulk work, without reading a layer file or sorting a memory layer. */
+function isPlainlyTooMuch(
+  { layerMap, memoryLayers }: Timeline,
+  fromLsn: Lsn,
+  toLsn: Lsn,
+  { keys }: ScanBudget,
+): boolean {
+  const layers = layerMap.runsWithin(fromLsn, toLsn).flatMap((run) => run.map(({ description }) => description));
+  const within = layers.filter(({ lsnStart, lsnEnd }) => lsnStart >= fromLsn && lsnEnd <= toLsn + 1);
+  return (
+    within.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0) > LAYER_BYTES_MAX ||
+    memoryLayers.some((layer) => layer.hasMoreKeysWithin(keys, KEY_KIND.relationBlock, fromLsn, toLsn))
+  );
 }
 
 function unionOfAll(lists: readonly Uint32Array[]): Uint32Array {
