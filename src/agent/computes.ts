@@ -461,6 +461,11 @@ export class LocalComputes implements ComputeLifecycle {
     return this.#computes.has(endpointId) || [...this.#changes.values()].includes(endpointId);
   }
 
+  /** True if no compute is starting, running or stopping. */
+  get areAllGone(): boolean {
+    return this.#computes.size + this.#changes.size + this.#ending.size === 0;
+  }
+
   running(endpointId: string): RunningCompute | undefined {
     const compute = this.#computes.get(endpointId);
     return compute === undefined || compute.isStopping ? undefined : toRunning(endpointId, compute);

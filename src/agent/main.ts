@@ -6,6 +6,7 @@ import type { Cleanup } from '../base/process/cleanup.ts';
 import { Cgroups } from '../compute/cgroups/cgroups.ts';
 import type { Installations } from '../compute/process/installations.ts';
 import { migrateKeptCaches } from '../compute/migrations/kept-caches.ts';
+import { flushCaches, resumeCacheEpoch } from '../compute/pgdata/cache-epoch.ts';
 import { HeldUnlogged } from '../compute/wal/held-unlogged.ts';
 import { OwnWal } from '../compute/wal/own-wal.ts';
 import { LocalComputeAdmin } from './compute-admin.ts';
@@ -42,6 +43,8 @@ export interface LocalAgent extends Agent {
 export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise<LocalAgent> {
   const { dataDirectory, directory, environment, installations, disk, log } = config;
   const { safekeepers, pageserver, tokens } = environment;
+  const { computesDir } = directory;
+  resumeCacheEpoch(computesDir);
   const ownWal = new OwnWal({
     directory: join(dataDirectory, 'own-wal'),
     isLasting: environment.isForTests === true || directory.computesDir.startsWith(`${dataDirectory}/`),
@@ -53,7 +56,6 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
   // Stopped computes may have WAL on their disks that no safekeeper has. Send that WAL to the safekeepers now. If the
   // disk is full, the safekeepers cannot accept it, so each branch's WAL is sent only when its head is first needed.
   if (disk.level !== 'exhausted') await ownWal.flushAllFinalWal();
-  const { computesDir } = directory;
   const held = config.held ?? new HeldUnlogged(computesDir, log);
   await migrateKeptCaches({ computesDir, held, user: environment.user, log });
   const groups = new Cgroups(directory.runDir, log, config.isInPod);
@@ -64,6 +66,8 @@ export async function startAgent(config: AgentConfig, cleanup: Cleanup): Promise
     groups,
     admit: (spec) => guard?.admit(spec),
   });
+  if (!environment.isForTests && !config.isInPod)
+    cleanup.add(() => (computes.areAllGone ? flushCaches(computesDir, log) : undefined));
   cleanup.add(() => groups.close());
   cleanup.add(() => ownWal.close());
   cleanup.add(() => computes.suspendAll());

@@ -13,7 +13,8 @@ import { CONTROL_FILE_PATH } from '../../postgres/control-file.ts';
 import type { Lsn } from '../../postgres/lsn.ts';
 import { relationSegmentPath } from '../../postgres/relation.ts';
 import { toPgVersion } from '../../postgres/version.ts';
-import { bootId, CACHE_FILE, discardInstance, listIfExists } from '../pgdata/cache.ts';
+import { CACHE_FILE, discardInstance, listIfExists } from '../pgdata/cache.ts';
+import { cacheEpoch } from '../pgdata/cache-epoch.ts';
 import { checkManifest, CONTROL_FILE, MANIFEST_FILE, PAGE_MAP_FILE, relationFileAt } from '../pgdata/cache-manifest.ts';
 import { controlFileOf } from '../pgdata/data-directory.ts';
 import { LocalRelations } from '../pgdata/local-relations.ts';
@@ -51,7 +52,7 @@ export async function migrateKeptCaches(host: Host): Promise<void> {
       const instanceDir = join(host.computesDir, endpointId, mark.instance);
       const exists = existsSync(instanceDir);
       try {
-        if (exists && mark.bootId === bootId() && (await new LocalRelations(instanceDir).hasUnlogged()))
+        if (exists && mark.bootId === cacheEpoch() && (await new LocalRelations(instanceDir).hasUnlogged()))
           await holdUnlogged(host, { timelineId: mark.timelineId, endpointId, instanceDir }, mark);
       } catch (error) {
         if (!isOfHost(error)) rmSync(markFile);

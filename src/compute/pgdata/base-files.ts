@@ -1,7 +1,7 @@
 /**
- * The files of one base. The shim reads and fills a base (shim/pages/base.c). Integers are little-endian. Nothing is
- * synced, so a base is not used after a reboot. Nor is a copy of a base, which may have been made while the base was
- * being filled.
+ * The files of one base. The shim reads and fills a base (shim/pages/base.c). Integers are little-endian. A base is
+ * used only in its cache epoch (cache-epoch.ts). A copy of a base is never used, because it may have been made while
+ * the base was being filled.
  *
  *   base.json  version (2), projectId, point (api/bases.ts), forksCrc, bootId, pagesInode (the inode of `pages`),
  *              and crc, the CRC-32 of the JSON of these fields. It is written last. Its modification time is the
@@ -38,7 +38,7 @@ import { type BasePoint, CHANGED_RANGE_WORDS } from '../../api/bases.ts';
 import { writeLsn } from '../../postgres/lsn.ts';
 import { BLOCK_SIZE } from '../../postgres/page-size.ts';
 import type { Forks, RelationForkKey } from '../../postgres/relation.ts';
-import { type FileOwner, readBootId, type RelationFork } from './page-map.ts';
+import { cacheEpochHex, type FileOwner, type RelationFork } from './page-map.ts';
 
 export interface BaseDescription {
   readonly projectId: string;
@@ -107,7 +107,7 @@ export function createBaseFiles(
 
 /**
  * Reads a base's base.json. Returns undefined if the base is incomplete or corrupt, was copied from elsewhere, has
- * another format version, or is from before the last reboot.
+ * another format version, or is from another cache epoch.
  */
 export function readBaseDescription(directory: string): BaseDescription | undefined {
   try {
@@ -218,7 +218,7 @@ function statesBytes(pageCount: number): number {
 }
 
 function placeOf(directory: string): Place {
-  return { bootId: readBootId(), pagesInode: statSync(join(directory, 'pages')).ino };
+  return { bootId: cacheEpochHex(), pagesInode: statSync(join(directory, 'pages')).ino };
 }
 
 function compare(words: Uint32Array, at: number, { spc, db, rel, fork }: RelationForkKey): number {

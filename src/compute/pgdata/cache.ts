@@ -10,7 +10,7 @@
  * - timelineId
  * - endLsn: the end of the shutdown checkpoint record
  * - fullVersion: the Postgres version
- * - bootId: the compute syncs nothing, so the cache may be incomplete after a reboot
+ * - bootId: the cache epoch (cache-epoch.ts)
  * - manifestCrc: see cache-manifest.ts
  * - dataSize: the size of the branch's data (compute/data-size.ts)
  * - hasUnlogged: whether there are unlogged relations; storage has all their pages
@@ -31,6 +31,7 @@ import { rm } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { DataSize } from '../../api/pageserver.ts';
 import { type Lsn, parseWalFileName } from '../../postgres/lsn.ts';
+import { cacheEpoch } from './cache-epoch.ts';
 
 /** The most space that a kept cache spends on WAL segments that Postgres has recycled for later use. */
 const SPARE_WAL_BYTES = 1024 ** 3;
@@ -57,12 +58,6 @@ const INSTANCE_PREFIX = 'instance-';
 /** The suffix that is added to the name of a compute's directory before it is deleted. */
 export const ASIDE_SUFFIX = '.old';
 
-let knownBootId: string | undefined;
-
-export function bootId(): string {
-  return (knownBootId ??= readFileSync('/proc/sys/kernel/random/boot_id', 'utf8').trim());
-}
-
 /** The directory of a kept cache, and the LSN at which it exactly matches its branch. */
 export interface KeptCache extends CacheMark {
   readonly instanceDir: string;
@@ -88,14 +83,14 @@ export function takeCache(
 }
 
 /**
- * Reads cache.json, which marks a kept cache as reusable. Returns undefined if it is missing, unreadable or from before
- * the last reboot.
+ * Reads cache.json, which marks a kept cache as reusable. Returns undefined if it is missing, unreadable or from
+ * another cache epoch.
  */
 export function readCacheMark(cacheDir: string): CacheMark | undefined {
   const file = join(cacheDir, CACHE_FILE);
   try {
     const mark = JSON.parse(readFileSync(file, 'utf8')) as CacheMark & { version: number; bootId: string };
-    const isUsable = mark.version === VERSION && mark.bootId === bootId();
+    const isUsable = mark.version === VERSION && mark.bootId === cacheEpoch();
     return isUsable ? { ...mark, keptAtMs: statSync(file).mtimeMs } : undefined;
   } catch {
     return undefined;
@@ -111,7 +106,7 @@ export async function removeSpareWal(instanceDir: string, endLsn: Lsn): Promise<
 
 /**
  * Marks a cleanly stopped compute's directory as the kept cache. The marker file is not fsynced: it is invalid after a
- * reboot anyway, and an fsync could be slow because nothing else on this disk is synced.
+ * power failure anyway, and an fsync could be slow because nothing else on this disk is synced.
  */
 export function keepCache(
   cacheDir: string,
@@ -120,7 +115,7 @@ export function keepCache(
   manifestCrc: number,
 ): void {
   const instance = instanceDir.slice(cacheDir.length + 1);
-  const mark = { version: VERSION, instance, ...key, manifestCrc, bootId: bootId() };
+  const mark = { version: VERSION, instance, ...key, manifestCrc, bootId: cacheEpoch() };
   const file = join(cacheDir, CACHE_FILE);
   writeFileSync(`${file}.new`, `${JSON.stringify(mark)}\n`, { mode: 0o600 });
   renameSync(`${file}.new`, file);

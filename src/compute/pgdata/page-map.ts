@@ -18,7 +18,7 @@
  *       44     4  block size in bytes (8192)
  *       48     8  offset of the name words
  *       56     8  offset of the page states
- *       64    16  boot ID of the machine: local files are never synced, so they are invalid after a reboot
+ *       64    16  cache epoch, a boot ID: the local files are invalid in any other (pgdata/cache-epoch.ts)
  *       80    16  timeline ID
  *       96     4  flags: 1 = files are created on first use, 2 = the map grows, 4 = system catalogs do not grow
  *      100     4  entry capacity with flag 2; otherwise zero
@@ -75,7 +75,6 @@ import {
   mkdirSync,
   openSync,
   readdirSync,
-  readFileSync,
   readSync,
   renameSync,
   statSync,
@@ -98,6 +97,7 @@ import {
 } from '../../postgres/relation.ts';
 import type { PgVersion } from '../../postgres/version.ts';
 import { createChecksumDirectory } from './page-checksums.ts';
+import { cacheEpoch } from './cache-epoch.ts';
 
 const MAGIC = 'STRPGMAP';
 const VERSION = 1;
@@ -106,7 +106,6 @@ const ENTRY_BYTES = 48;
 const KEY_WORDS = 5;
 const CRC_OFFSET = 12;
 const MIN_SLOTS = 16;
-const BOOT_ID_FILE = '/proc/sys/kernel/random/boot_id';
 
 const FLAG_FILES_ON_FIRST_USE = 1;
 const FLAG_GROWS = 2;
@@ -209,7 +208,7 @@ export interface PageMapHeader {
   /** The LSN at which absent pages are fetched. */
   readonly startLsn: Lsn;
   readonly timelineId: string;
-  /** The machine's boot ID when the map was written, as 32 hex digits. */
+  /** The cache epoch in which the map was written, as 32 hex digits. */
   readonly bootId: string;
   readonly baseId: string | undefined;
   readonly filesOnFirstUse: boolean;
@@ -307,8 +306,8 @@ export function sealPageMap(path: string): void {
 
 /**
  * Prepares the page map of a cleanly stopped compute for the next start with the same local files, by resetting
- * interrupted claims to absent. The map is unusable if it is corrupt, belongs to another timeline, predates a reboot,
- * or has too little space to grow. The caller must then discard the cache.
+ * interrupted claims to absent. The map is unusable if it is corrupt, belongs to another timeline, is of another cache
+ * epoch, or has too little space to grow. The caller must then discard the cache.
  *
  * `lsn` is where the next run starts. Storage has all logged pages at that LSN, so the shim can fetch corrupt ones
  * again.
@@ -327,7 +326,7 @@ export function reusePageMap(
     const map = readOpenPageMap(file, ({ isMarked }) => isMarked);
     if (map.timelineId !== expected.timelineId)
       return { kind: 'unusable', reason: `it belongs to timeline ${map.timelineId}` };
-    if (map.bootId !== readBootId())
+    if (map.bootId !== cacheEpochHex())
       return { kind: 'unusable', reason: 'the machine has restarted since it was written' };
     if (expected.grows && map.furtherEntries < FURTHER_ENTRIES / 2)
       return { kind: 'unusable', reason: 'it has too little room to grow' };
@@ -696,7 +695,7 @@ function encodeTable(options: PageMapOptions): EncodedTable {
   bytes.writeUInt32LE(BLOCK_SIZE, 44);
   writeU64(bytes, namesOffset, 48);
   writeU64(bytes, statesOffset, 56);
-  bytes.write(readBootId(), 64, 'hex');
+  bytes.write(cacheEpochHex(), 64, 'hex');
   bytes.write(options.timelineId, 80, 'hex');
   bytes.write(options.baseId ?? NO_BASE, BASE_ID_OFFSET, 'hex');
   const growth = options.grows ? FLAG_GROWS | (options.isCompact ? FLAG_FIXED_CATALOGS : 0) : 0;
@@ -749,9 +748,8 @@ function writeU64(bytes: Buffer, value: number, offset: number): void {
   writeLsn(bytes, value, offset);
 }
 
-/** Returns the machine's boot ID, as 32 hex digits. */
-export function readBootId(): string {
-  return readFileSync(BOOT_ID_FILE, 'latin1').trim().replaceAll('-', '');
+export function cacheEpochHex(): string {
+  return cacheEpoch().replaceAll('-', '');
 }
 
 // --- reading the page map ---

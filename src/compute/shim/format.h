@@ -17,7 +17,7 @@
  *       44     4  block size in bytes (8192)
  *       48     8  offset of the name words
  *       56     8  offset of the page states
- *       64    16  boot ID of the machine: local files are never synced, so they are invalid after a reboot
+ *       64    16  cache epoch, a boot ID: the local files are invalid in any other (pgdata/cache-epoch.ts)
  *       80    16  timeline ID
  *       96     4  flags: 1 = files are created on first use, 2 = the map grows, 4 = system catalogs do not grow
  *      100     4  entry capacity with flag 2; otherwise zero

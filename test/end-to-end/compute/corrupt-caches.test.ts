@@ -3,6 +3,7 @@
  * both bases (shared page caches) and the kept cache of a suspended compute.
  */
 import assert from 'node:assert/strict';
+import { randomUUID } from 'node:crypto';
 import { appendFileSync, closeSync, globSync, openSync, readFileSync, rmSync, statSync, truncateSync } from 'node:fs';
 import { writeFile } from 'node:fs/promises';
 import { existsSync, renameSync, writeFileSync, writeSync } from 'node:fs';
@@ -33,7 +34,8 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
   let notes: string;
 
   before(async () => {
-    platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'] });
+    const env = { STRATA_TEST_CACHE_FLUSH_MS: '80000' };
+    platform = await TestPlatform.start({ args: ['--suspend-timeout', '-1'], env });
     await platform.psql(`CREATE TABLE note (n int PRIMARY KEY, version int, body text);
       INSERT INTO note SELECT n, 0, 'needle' || repeat('x', 100) FROM generate_series(1, 5000) AS n;
       CREATE UNLOGGED TABLE scratch (n int PRIMARY KEY, place point); CREATE INDEX ON scratch USING gist (place);
@@ -285,11 +287,20 @@ suite("corruption in a compute's cache causes no wrong rows, and does not reach 
     }
   });
 
-  test('a cache is not reused after a reboot, which may have lost any of its writes', async () => {
+  test('a cache survives a reboot after a stop, but not one that may have lost any of its writes', async () => {
+    const reboot = async (): Promise<string> => {
+      await platform.start(undefined, { STRATA_TEST_BOOT_ID: randomUUID() });
+      assert.equal(await platform.psql(NOTES), notes);
+      return runningInstance();
+    };
     const instance = await suspend();
-    writeFileSync(join(cacheDir, CACHE_FILE), JSON.stringify({ ...readCacheMark(cacheDir), bootId: 'earlier' }));
-    assert.equal(await platform.psql(NOTES), notes);
-    assert.notEqual(runningInstance(), instance);
+    const base = baseDirectoryOf(dirname(cacheDir), readPageMap(join(instance, 'pages.map')).baseId!);
+    await platform.stop();
+    assert.equal(await reboot(), instance);
+    assert(existsSync(base), 'the base has survived too');
+    await suspend();
+    await platform.killEverything();
+    assert.notEqual(await reboot(), instance);
   });
 });
 
