@@ -25,7 +25,8 @@
  *         68     4  the page at which eviction continues; all other bytes of the header are zero
  *        128     n  one byte per page: 0 empty, 1 filled and not read since eviction last passed it, 2 filled
  *          ·    4n  at the next multiple of 4, per filled page: its checksum (shim/pages/page-checksum.c), XOR the
- *                   sum of the header's CRC and the page's number
+ *                   sum of the header's CRC and the page's number. An empty page has 0 until its first read
+ *                   (shim/pages/pass-through.c).
  *
  * The forks have the sizes that the base's first compute saw, which may differ from their sizes at the base's LSN. That
  * is safe, because a block that was added after that LSN counts as changed.

@@ -208,6 +208,17 @@ enum page_place base_place(const struct map_entry *entry, uint32_t block)
 	return atomic_load_explicit(&base->is_closed, memory_order_relaxed) ? MISSING_FROM_FILE : MISSING_FROM_BASE;
 }
 
+bool base_is_unread(const struct map_entry *entry, uint32_t block)
+{
+	return atomic_load_explicit(&checksums[entry->base_first + block], memory_order_relaxed) == 0;
+}
+
+void base_note_passed(const struct map_entry *entry, uint32_t block)
+{
+	uint32_t unread = 0;
+	atomic_compare_exchange_strong(&checksums[entry->base_first + block], &unread, 1);
+}
+
 static void set_states(uint32_t first, uint32_t count, uint8_t to)
 {
 	for (uint32_t page = first; page < first + count; page++)

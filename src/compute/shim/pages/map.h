@@ -58,6 +58,12 @@ static inline uint8_t map_absent_state(const struct map_entry *entry)
 	return entry->base_blocks > 0 ? PAGE_UNSHARED : PAGE_ABSENT;
 }
 
+/* Returns true if the entry's relation fork has at least one whole segment, which is 1 GB. */
+static inline bool map_is_large(const struct map_entry *entry)
+{
+	return entry->segment > 0 || entry->blocks >= map->blocks_per_segment;
+}
+
 static inline bool map_grows(void) { return map != NULL && (map->flags & MAP_GROWS) != 0; }
 /* Returns true if the page map may add an entry for this relation file when it grows. */
 static inline bool map_may_get(const struct file_key *key)

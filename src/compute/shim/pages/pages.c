@@ -48,8 +48,13 @@
  */
 #define DENSE_RUNS 6
 #define DENSE_RUNS_LARGE 24
-/* After this many consecutive blocks, reads count as a scan, which needs the other gaps of a dense chunk too. */
-#define SCAN_STREAK 8
+/*
+ * Reads count as a scan after SCAN_BLOCKS ascending blocks. A scan that meets a short gap also fetches the gaps ahead
+ * of it, in a window of SCAN_WINDOW_FACTOR times the blocks that it has read, but at most MAX_SKIP blocks.
+ */
+#define SCAN_BLOCKS 16
+#define SCAN_WINDOW_FACTOR 8
+#define SKIPPED_RANGES 16
 #define MAX_ASKED_PAGES (2 * MAX_RUN)
 /* How long a process stops reading ahead after other processes have fetched the pages that it requested. */
 #define SHARED_SCAN_MS 1000
@@ -375,8 +380,8 @@ static enum wire_result receive_refusal(uint32_t length, int64_t deadline_ms)
 	return WIRE_REFUSED;
 }
 
-/* Reads the pageserver's oldest pending response into `buffer`, and copies its request to `*asked`. */
-static enum wire_result receive(struct asked *asked, int64_t deadline_ms)
+/* Reads the pageserver's oldest pending response into `to`, and copies its request to `*asked`. */
+static enum wire_result receive(struct asked *asked, uint8_t *to, int64_t deadline_ms)
 {
 	*asked = *ring_at(0);
 	struct page_response response;
@@ -394,13 +399,13 @@ static enum wire_result receive(struct asked *asked, int64_t deadline_ms)
 		return WIRE_LOST;
 	}
 	enum wire_result result =
-	    pages ? wire_receive(buffer, response.length, deadline_ms) : receive_refusal(response.length, deadline_ms);
+	    pages ? wire_receive(to, response.length, deadline_ms) : receive_refusal(response.length, deadline_ms);
 	if (result == WIRE_LOST)
 		return WIRE_LOST;
 	ring_start = (ring_start + 1) % MAX_ASKED;
 	ring_length--;
 	for (uint32_t i = 0; result == WIRE_OK && i < asked->count; i++)
-		if (!is_plausible(buffer + (size_t)i * PAGE_SIZE_BYTES, asked->lsn)) {
+		if (!is_plausible(to + (size_t)i * PAGE_SIZE_BYTES, asked->lsn)) {
 			snprintf(refusal, sizeof refusal, "block %u has an LSN later than the requested one", asked->block + i);
 			result = WIRE_REFUSED;
 		}
@@ -414,7 +419,7 @@ static enum wire_result receive(struct asked *asked, int64_t deadline_ms)
 static enum wire_result receive_prefetched(int64_t deadline_ms)
 {
 	struct asked asked;
-	enum wire_result result = receive(&asked, deadline_ms);
+	enum wire_result result = receive(&asked, buffer, deadline_ms);
 	if (result == WIRE_OK)
 		store_unclaimed(&asked);
 	return result == WIRE_LOST ? WIRE_LOST : WIRE_OK;
@@ -456,7 +461,7 @@ static enum wire_result fetch_claimed(int fd, const struct map_entry *entry, uin
 	if (result == WIRE_OK)
 		result = ask(fd, entry, block, count, missing, true, deadline_ms);
 	while (result == WIRE_OK) {
-		result = receive(&asked, deadline_ms);
+		result = receive(&asked, buffer, deadline_ms);
 		if (asked.claimed)
 			break;
 		if (result == WIRE_OK)
@@ -573,16 +578,10 @@ static uint32_t next_run(const struct open_file *file, uint32_t block, bool cont
  * Decides whether to fetch the whole aligned chunk of MAX_RUN blocks around `block`. Returns true if the chunk has many
  * separate ranges of cached pages, which suggests random reads that will reach its other pages too. A sequential scan
  * leaves only one or two ranges. Pages that any backend has cached count, and so do those that other computes have put
- * in the base. A scan takes the chunk however few pages are missing, such as those that a busy lender has changed.
- *
- * Returns false for small files, such as catalogs, so that a wake fetches no extra pages. Also returns false if the
- * cache is nearly full, because the chunk would evict other pages.
+ * in the base.
  */
-static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum page_place missing, bool is_scan)
+static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum page_place missing)
 {
-	bool has_room = missing == MISSING_FROM_BASE ? base_has_spare_room(MAX_RUN) : evict_has_spare_room(MAX_RUN);
-	if (fetches_exactly || entry->blocks < 2 * MAX_RUN || !has_room)
-		return false;
 	uint32_t first = block - block % MAX_RUN, end = map_within(entry, first + MAX_RUN), runs = 0, gained = 0;
 	bool was_missing = true;
 	for (uint32_t each = first; each < end; each++) {
@@ -591,18 +590,15 @@ static bool is_chunk_dense(const struct map_entry *entry, uint32_t block, enum p
 		gained += place == missing;
 		was_missing = is_missing(place);
 	}
-	if (is_scan)
-		return runs >= DENSE_RUNS;
-	bool is_large = entry->segment > 0 || entry->blocks >= map->blocks_per_segment;
-	return runs >= (is_large ? DENSE_RUNS_LARGE : DENSE_RUNS) && gained >= MAX_RUN / 4;
+	return runs >= (map_is_large(entry) ? DENSE_RUNS_LARGE : DENSE_RUNS) && gained >= MAX_RUN / 4;
 }
 
 /*
- * Fetches the missing pages of the aligned chunk of MAX_RUN blocks that contains `block`, with one request for each gap
- * and all requests in flight at once. The pages are claimed, so that no other process fetches them too.
+ * Fetches up to MAX_RUN missing pages of [at, end), with one request for each gap and all requests in flight at once.
+ * The pages are claimed, so that no other process fetches them too.
  */
-static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint32_t block, enum page_place missing,
-                                    int64_t deadline_ms)
+static enum wire_result fetch_gaps(int fd, const struct map_entry *entry, uint32_t at, uint32_t end,
+                                   enum page_place missing, int64_t deadline_ms)
 {
 	enum wire_result result = WIRE_OK;
 	while (result == WIRE_OK && ring_length > 0)
@@ -611,9 +607,10 @@ static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint3
 		uint32_t block, count;
 	} gaps[MAX_ASKED];
 	unsigned gap_count = 0;
-	uint32_t at = block - block % MAX_RUN, end = map_within(entry, at + MAX_RUN);
-	while (result == WIRE_OK && at < end && gap_count < MAX_ASKED) {
-		uint32_t count = claim_run(entry, at, end - at, missing);
+	end = map_within(entry, end);
+	for (uint32_t left = MAX_RUN; result == WIRE_OK && at < end && left > 0 && gap_count < MAX_ASKED;) {
+		uint32_t count = claim_run(entry, at, end - at < left ? end - at : left, missing);
+		left -= count;
 		if (count > 0) {
 			gaps[gap_count].block = at;
 			gaps[gap_count++].count = count;
@@ -626,10 +623,37 @@ static enum wire_result fetch_chunk(int fd, const struct map_entry *entry, uint3
 		struct asked asked;
 		int error = 0;
 		if (result != WIRE_LOST)
-			result = receive(&asked, deadline_ms);
+			result = receive(&asked, buffer, deadline_ms);
 		store_claimed(fd, entry, gaps[i].block, gaps[i].count, missing, result, &error);
 	}
 	return result == WIRE_LOST ? WIRE_LOST : WIRE_OK;
+}
+
+/*
+ * Saves later round trips if cached and missing pages alternate around `block`. A scan fetches the gaps ahead of it,
+ * such as the pages that a busy lender has changed. Random reads fetch a dense chunk. `wanted` is the number of pages
+ * that an ordinary fetch would request.
+ *
+ * Does nothing for small files, such as catalogs, so that a wake fetches no extra pages. Also does nothing if the cache
+ * is nearly full, because the pages would evict others.
+ */
+static enum wire_result fetch_nearby_gaps(int fd, const struct open_file *file, uint32_t block, uint32_t wanted,
+                                          int64_t deadline_ms)
+{
+	const struct map_entry *entry = file->entry;
+	enum page_place missing;
+	uint32_t gap = missing_run(entry, block, SMALL_STEP, &missing);
+	if (gap == 0 || fetches_exactly || entry->blocks < 2 * MAX_RUN ||
+	    !(missing == MISSING_FROM_BASE ? base_has_spare_room(MAX_RUN) : evict_has_spare_room(MAX_RUN)))
+		return WIRE_OK;
+	if (gap < SMALL_STEP && file->scanned >= SCAN_BLOCKS && block - file->read_end <= MAX_SKIP) {
+		uint32_t window = file->scanned < MAX_SKIP / SCAN_WINDOW_FACTOR ? file->scanned * SCAN_WINDOW_FACTOR : MAX_SKIP;
+		return fetch_gaps(fd, entry, block, block + window, missing, deadline_ms);
+	}
+	if ((gap >= SMALL_STEP && wanted >= SMALL_STEP) || !is_chunk_dense(entry, block, missing))
+		return WIRE_OK;
+	uint32_t first = block - block % MAX_RUN;
+	return fetch_gaps(fd, entry, first, first + MAX_RUN, missing, deadline_ms);
 }
 
 /* Makes one attempt to fetch the absent block `block` and the blocks after it. */
@@ -651,22 +675,10 @@ static enum wire_result fetch_from(int fd, struct open_file *file, uint32_t bloc
 		if (limit < end - block)
 			limit = end - block < MAX_RUN ? end - block : MAX_RUN;
 		limit = map_within(entry, block + limit) - block;
-		enum page_place missing;
-		/*
-		 * If reads of this file look random, fetch the whole aligned chunk around the block, to save later round trips.
-		 * Reads look random if many scattered pages of the chunk are cached, and the gap at this block is only a few
-		 * pages long. A sequential scan meets these conditions too if earlier reads have cached scattered pages.
-		 */
-		if (missing_run(entry, block, limit, &missing) < MAX_RUN / 4 && is_missing(missing) &&
-		    is_chunk_dense(entry, block, missing, continues_read && file->streak >= SCAN_STREAK)) {
-			/*
-			 * Fetch the aligned chunk of blocks that contains the wanted block. If that block is still missing
-			 * afterwards, the ordinary fetch below tries again and reports any error.
-			 */
-			if ((result = fetch_chunk(fd, entry, block, missing, deadline_ms)) != WIRE_OK)
-				return result;
-			missing = pages_place(entry, block);
-		}
+		/* If the block is still missing afterwards, the ordinary fetch below tries again and reports any error. */
+		if ((result = fetch_nearby_gaps(fd, file, block, limit, deadline_ms)) != WIRE_OK)
+			return result;
+		enum page_place missing = pages_place(entry, block);
 		uint32_t count = is_missing(missing) ? claim_run(entry, block, unasked_run(entry, block, limit), missing) : 0;
 		if (count == 0)
 			return WIRE_OK;
@@ -813,6 +825,45 @@ static int ensure(int fd, uint32_t first, uint32_t end, enum wait_kind kind)
 }
 
 int pages_ensure(int fd, uint32_t first, uint32_t end) { return ensure(fd, first, end, WAIT_RELATION_READ); }
+
+uint32_t pages_fetch_unstored(int fd, uint32_t *first, uint32_t count, uint8_t *to)
+{
+	COUNT_AS_WAIT;
+	WAIT_AS(WAIT_RELATION_READ);
+	struct open_file *file = &open_files[fd];
+	struct asked asked = {0};
+	int saved = errno;
+	sigset_t signals;
+	block_signals(&signals);
+	int64_t deadline_ms = now_ms() + config.fetch_timeout_ms / 3 + 1;
+	enum wire_result result = wire_connect(deadline_ms);
+	sync_ring();
+	while (result == WIRE_OK && ring_length > 0 && find_asked(file->entry, *first) != ring_at(0))
+		result = receive_prefetched(deadline_ms);
+	if (result == WIRE_OK && find_asked(file->entry, *first) == NULL)
+		result = ask(fd, file->entry, *first, count, MISSING_FROM_BASE, false, deadline_ms);
+	bool is_fetched = result == WIRE_OK && ring_at(0)->for_base && receive(&asked, to, deadline_ms) == WIRE_OK;
+	if (is_fetched) {
+		*first = asked.block;
+		file->miss_end = asked.block + asked.count;
+		file->run = MAX_RUN;
+		if (!is_scan_shared())
+			read_ahead(fd, file, deadline_ms);
+	}
+	evict_surplus();
+	restore_signals(&signals);
+	errno = saved;
+	return is_fetched ? asked.count : 0;
+}
+
+void pages_note_read(struct open_file *file, uint32_t first, uint32_t end)
+{
+	/* The processes of a parallel scan skip each other's ranges. */
+	bool is_ahead = first >= file->read_end && first - file->read_end <= SKIPPED_RANGES * file->streak;
+	file->scanned = (is_ahead ? file->scanned : 0) + (end - first);
+	file->streak = (first == file->read_end ? file->streak : 0) + (end - first);
+	file->read_end = end;
+}
 
 void pages_prefetch(int fd, uint32_t first, uint32_t end)
 {

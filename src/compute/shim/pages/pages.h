@@ -97,6 +97,7 @@ struct open_file {
 	int flags;                     /* flags passed to open() */
 	uint32_t read_end;             /* the block number that follows the last read through this descriptor */
 	uint32_t streak;               /* number of blocks read consecutively up to read_end */
+	uint32_t scanned;              /* like `streak`, but continues after a short jump forward */
 	uint32_t miss_end;             /* the block number that follows the last range fetched for a read */
 	uint32_t run;                  /* length of the last fetch, in pages */
 	struct file_key key;           /* identifies the relation file */
@@ -176,6 +177,15 @@ int pages_pin(int fd, uint32_t first, uint32_t end);
  */
 extern bool fetches_exactly;
 
+/* Call for each read of blocks [first, end), after they have been fetched. */
+void pages_note_read(struct open_file *file, uint32_t first, uint32_t end);
+/*
+ * Makes one attempt to fetch `count` pages from block `*first` on, at the base's LSN, and stores them nowhere but in
+ * `to`. If a pending request has that block, returns that request's pages instead, and updates `*first`. `to` must have
+ * room for MAX_RUN pages. Returns the number of pages, or 0 on failure.
+ */
+uint32_t pages_fetch_unstored(int fd, uint32_t *first, uint32_t count, uint8_t *to);
+
 /* Requests the absent blocks of [first, end), without waiting for them or claiming them. */
 void pages_prefetch(int fd, uint32_t first, uint32_t end);
 /* Waits until every prefetch request has been stored or has failed. */
@@ -216,6 +226,14 @@ bool pages_all_pinned(const struct map_entry *entry, uint32_t first, uint32_t en
 /* Sets the page map states of blocks [first, end). The caller must have claimed the blocks. */
 void pages_set_states(const struct map_entry *entry, uint32_t first, uint32_t end, uint8_t to);
 
+/* --- pass-through.c --- */
+
+/*
+ * Reads the whole pages [first, end) without caching them, if the read belongs to the first scan of a large relation.
+ * Returns false if the caller must read them in the ordinary way.
+ */
+bool pass_through(int fd, const struct iovec *parts, int count, uint32_t first, uint32_t end);
+
 /* --- base.c --- */
 
 #define READ_AGAIN (-2)
@@ -239,6 +257,10 @@ bool base_matches(const struct base_header *header, uint32_t page, const void *b
  * will be stored once it is fetched.
  */
 enum page_place base_place(const struct map_entry *entry, uint32_t block);
+/* Returns true if the base has never had the block, and no compute has passed it through. The base must cover it. */
+bool base_is_unread(const struct map_entry *entry, uint32_t block);
+/* Records that a compute has read a block without storing it in the base, which must cover it. */
+void base_note_passed(const struct map_entry *entry, uint32_t block);
 /* Stores pages that were fetched at `base_lsn` in the base. Signals must be blocked. */
 bool base_store(const struct map_entry *entry, uint32_t block, uint32_t count, const uint8_t *pages);
 /*

@@ -301,12 +301,13 @@ static off_t position_of(int fd) { return lseek(fd, 0, SEEK_CUR); }
 static ssize_t read_pages(int fd, const struct iovec *parts, int count, off_t offset, size_t length)
 {
 	uint32_t first = first_block(offset), end = end_block(offset, length);
+	if (pass_through(fd, parts, count, first, end))
+		return (ssize_t)length;
 	for (;;) {
 		struct open_file *file = tracked(fd);
 		if (pages_ensure(fd, first, end) != 0)
 			return -1;
-		file->streak = (first == file->read_end ? file->streak : 0) + (end - first);
-		file->read_end = end;
+		pages_note_read(file, first, end);
 		ssize_t got = base_covers(fd, offset) ? base_read(fd, parts, count, offset, length)
 		                                      : checksums_read(fd, parts, count, offset);
 		if (got != READ_AGAIN && (got <= 0 || pages_stayed(fd)))

@@ -19,7 +19,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 import { slow } from '../../../../test/extent.ts';
 import type { PageRange } from '../../../api/pages.ts';
-import type { Forks } from '../../../postgres/relation.ts';
+import { BLOCKS_PER_SEGMENT, type Forks } from '../../../postgres/relation.ts';
 import { BLOCK_SIZE } from '../../../postgres/page-size.ts';
 import {
   allocatedBaseBytes,
@@ -382,6 +382,27 @@ describe('computes that share a base of cached pages each read correct pages', (
     const fetched = server.pageCount;
     assert.equal(await readAll(base), privateBlocks.length);
     assert.equal(server.pageCount - fetched, privateBlocks.length);
+  });
+
+  test('the first scan of a large file stores few of its pages in the base, and the second stores the others', async () => {
+    const base = createBase(BLOCKS_PER_SEGMENT);
+    const count = 1600;
+    const pages = originalPages({ ...RELATION, lsn: 100, blk: 0, count });
+    const scan = async (used: TestBase, start: 'changed' | 'unchanged'): Promise<Buffer> => {
+      const { dataDir: cwd, env } = createReader(used.directory, used[start], server.port);
+      const args = [`if=${PATH}`, `bs=${5 * BLOCK_SIZE}`, `count=${count / 5}`];
+      return (await promisify(execFile)('dd', args, { cwd, env, encoding: 'buffer', maxBuffer: Infinity })).stdout;
+    };
+    const storedCount = (): number => readFileSync(join(base.directory, 'states')).readUInt32LE(64);
+    const fetched = server.pageCount;
+    const atBase = withBasePages(originalPages)({ ...RELATION, lsn: BASE_LSN, blk: 0, count });
+    assert((await scan(base, 'unchanged')).equals(atBase));
+    assert(storedCount() < 128, `${storedCount()} pages were stored`);
+    assert(server.pageCount - fetched <= count + 3 * 128, 'only the pages of read-ahead are fetched in vain');
+    assert((await scan(base, 'unchanged')).equals(atBase));
+    assert(storedCount() >= count);
+    // A page that has changed since the base must not pass at the base's LSN.
+    assert((await scan(createBase(BLOCKS_PER_SEGMENT), 'changed')).equals(pages));
   });
 
   test("fetching blocks past a file's size in the shared base corrupts no other file there", async () => {
