@@ -3,18 +3,26 @@
  * branch that wrote the WAL up to the LSN of the borrower's base. That is usually the parent, whether it runs or is
  * suspended. The search runs in the background, and the borrower fetches pages from the pageserver until it has ended.
  *
+ * A running lender writes its dirty buffers only once the borrower's base fills, which shows that the borrower misses
+ * pages. The writes thus do not compete with the start of a branch, or with its first small queries.
+ *
  * Only the endpoints that the control plane names can lend, because the borrower can read their whole directories.
  */
 import { existsSync } from 'node:fs';
 import { join } from 'node:path';
+import { setTimeout as sleep } from 'node:timers/promises';
 import pRetry from 'p-retry';
 import type { ComputeSpec } from '../api/control.ts';
 import { StrataError, toStrataError } from '../base/errors.ts';
 import type { Logger } from '../base/log.ts';
+import { tunable } from '../base/process/tunable.ts';
 import type { Compute } from '../compute/compute.ts';
 import { type BorrowersBase, lendKeptCache } from '../compute/lending.ts';
+import { allocatedBaseBytes } from '../compute/pgdata/base-files.ts';
 import { readCacheMark } from '../compute/pgdata/cache.ts';
+import { readCacheUse, readLending } from '../compute/pgdata/page-map.ts';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
+import { BLOCK_SIZE } from '../postgres/page-size.ts';
 
 export interface LendersOptions {
   readonly computesDir: string;
@@ -30,6 +38,9 @@ export interface LendersOptions {
 
 /** A search is repeated after an error, because the lender may have been suspended or woken during the search. */
 const ATTEMPTS = 3;
+/** How much a borrower fetches into its base before the lender writes its dirty buffers. */
+const DEMAND_BYTES = tunable('LENDING_DEMAND_BYTES', 1024 ** 2);
+const POLL_MS = { min: 10, max: 1000 };
 
 export class Lenders {
   readonly #options: LendersOptions;
@@ -67,6 +78,30 @@ export class Lenders {
       }
     };
     await pRetry(borrow, { retries: ATTEMPTS - 1, minTimeout: 0 }).catch(() => {});
+    await this.#writeOnDemand(borrower, base, log).catch((error: unknown) =>
+      log.debug({ err: error }, 'the lender could not write its dirty buffers'),
+    );
+  }
+
+  async #writeOnDemand(
+    borrower: Compute,
+    base: BorrowersBase & { readonly directory: string },
+    log: Logger,
+  ): Promise<void> {
+    if (borrower.isStopping || !readLending(borrower.pageMap).isBorrowing) return;
+    const lender = (await this.#options.primaryOf(base.point.timelineId))?.lender;
+    // The base's size includes read-ahead and prewarming. The misses include the pages that a scan does not store.
+    const missedBytes = (): number =>
+      allocatedBaseBytes(base.directory) + (readCacheUse(borrower.pageMap)?.misses ?? 0) * BLOCK_SIZE;
+    const [startMs, startBytes] = [performance.now(), missedBytes()];
+    while (!borrower.isStopping && lender?.canWriteFor(base) === true) {
+      if (missedBytes() - startBytes >= DEMAND_BYTES) {
+        await lender.writeFor(base);
+        return log.info('the lender has written its dirty buffers');
+      }
+      const pauseMs = Math.min(POLL_MS.min + (performance.now() - startMs) / 50, POLL_MS.max);
+      await sleep(pauseMs, undefined, { ref: false });
+    }
   }
 
   /** Resolves to the path of the page map of a lender that is ready for `base`. */

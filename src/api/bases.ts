@@ -41,6 +41,11 @@ export interface BaseChoice {
    * numbers: tablespace, database, relation, fork, first block, and the block after the last.
    */
   readonly changed: Uint32Array;
+  /**
+   * A 32-bit xid before which all transactions had ended at the base's LSN. Only a lender needs it
+   * (compute/lending.ts), so it is absent for a base on the compute's own timeline. It is also absent if it is unknown.
+   */
+  readonly openXid?: number;
 }
 
 export const CHANGED_RANGE_WORDS = 6;

@@ -165,7 +165,7 @@ export abstract class BaseCompute {
   }
 
   /** The base from which the compute reads shared pages. */
-  get sharedBase(): Pick<BaseUse, 'id' | 'point'> | undefined {
+  get sharedBase(): Pick<BaseUse, 'id' | 'point' | 'directory' | 'openXid'> | undefined {
     return this.#base;
   }
 

@@ -1,12 +1,13 @@
 /**
  * Decides whether a compute can lend the pages in its files to a branch whose base is at a given LSN. The lender must
  * have written that part of the branch's history itself, its stamps must reach back to the LSN (pgdata/stamps.ts), and
- * each page whose file lacks a change up to the LSN must have a later stamp. docs/internals/compute.md has the full
- * argument.
+ * each page whose file lacks a change up to the LSN must have a later stamp or a mark. docs/internals/compute.md has
+ * the full argument.
  */
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import pLimit from 'p-limit';
+import type { Client } from 'pg';
 import { formatLsn, type Lsn } from '../postgres/lsn.ts';
 import { ADMIN_DATABASE } from './admin/admin.ts';
 import type { AdminSessions } from './admin/admin-sessions.ts';
@@ -17,7 +18,7 @@ import { readLending } from './pgdata/page-map.ts';
 import { areStampsIntact } from './pgdata/stamps.ts';
 
 /** The base of a compute that wants to borrow pages. */
-export type BorrowersBase = Pick<BaseUse, 'id' | 'point'>;
+export type BorrowersBase = Pick<BaseUse, 'id' | 'point' | 'openXid'>;
 
 export interface RunningLenderOptions {
   readonly instanceDir: string;
@@ -29,8 +30,11 @@ export interface RunningLenderOptions {
 }
 
 /** Commands of the shim (shim/lending/stamps.c). They can take long, so they need a session of their own. */
-const writeIdleBuffers = (lsn: Lsn): string => `LOAD 'strata: write idle buffers ${lsn}'`;
-const STAMP_DIRTY_BUFFERS = "LOAD 'strata: stamp dirty buffers'";
+const MARK_DIRTY_BUFFERS = "LOAD 'strata: mark dirty buffers'";
+const writeMarkedBuffers = ({ point, openXid = 0 }: BorrowersBase, part: number): string =>
+  `LOAD 'strata: write marked buffers ${point.lsn} ${openXid} ${part} ${WRITE_PARTS}'`;
+/** The marked pages are written in parts of at most 512 MB, so that the next branch need not wait for all of them. */
+const WRITE_PARTS = 16;
 const DISCARD_POLL_MS = 100;
 /**
  * Returns true if DROP DATABASE, COMMIT PREPARED or ROLLBACK PREPARED may have discarded dirty buffers without having
@@ -47,8 +51,10 @@ export class RunningLender {
   readonly #options: RunningLenderOptions;
   /** Lets branches that start together share one pass over the shared buffers. */
   readonly #mutex = pLimit(1);
-  /** Every change up to this LSN is in the primary's files, or its page has a later stamp. */
+  /** Every change up to this LSN is in the primary's files, or its page has a later stamp or a mark. */
   #stampedLsn: Lsn;
+  /** The LSN for which the pages that the last pass marked have been written, or are being written. */
+  #writtenLsn = Infinity;
 
   constructor(options: RunningLenderOptions) {
     this.#options = options;
@@ -57,8 +63,8 @@ export class RunningLender {
   }
 
   /**
-   * Resolves to the path of the primary's page map once `base` can borrow from it, or to undefined if it cannot. Only
-   * a primary that has been idle since the base's LSN writes its dirty buffers. Rejects if the primary stops meanwhile.
+   * Resolves to the path of the primary's page map once `base` can borrow from it, or to undefined if it cannot.
+   * Writes no buffers. Rejects if the primary stops meanwhile.
    */
   async lendTo(base: BorrowersBase): Promise<string | undefined> {
     const { instanceDir, commitLsn, sessions, signal } = this.#options;
@@ -73,16 +79,31 @@ export class RunningLender {
       const hasCheckpoint = `SELECT redo_lsn >= '${formatLsn(lsn)}' AS answer FROM pg_control_checkpoint()`;
       if (lsn > this.#stampedLsn && !(await ask(hasCheckpoint))) {
         const committedLsn = commitLsn();
-        await sessions.visit(ADMIN_DATABASE, async (client) => {
-          // Buffers that cannot be written stay dirty, and get a stamp.
-          await client.query(writeIdleBuffers(lsn)).catch(() => {});
-          await client.query(STAMP_DIRTY_BUFFERS);
-        });
+        await sessions.visit(ADMIN_DATABASE, (client) => client.query(MARK_DIRTY_BUFFERS));
         this.#stampedLsn = committedLsn;
+        this.#writtenLsn = 0;
       }
       while (await ask(IS_DISCARDING)) await sleep(DISCARD_POLL_MS, undefined, { signal, ref: false });
     });
     return pageMap;
+  }
+
+  /** Returns true if `writeFor` may add pages that `base` can borrow. */
+  canWriteFor({ point }: BorrowersBase): boolean {
+    return this.#writtenLsn < point.lsn && point.lsn <= this.#stampedLsn && !this.#options.signal.aborted;
+  }
+
+  /** Writes the dirty buffers that have not changed since the LSN of `base`, so that they can be borrowed too. */
+  async writeFor(base: BorrowersBase): Promise<void> {
+    if (!this.canWriteFor(base)) return;
+    this.#writtenLsn = base.point.lsn;
+    const { sessions, signal } = this.#options;
+    let part = 0;
+    const writeParts = async (client: Client): Promise<void> => {
+      do await client.query(writeMarkedBuffers(base, part));
+      while (++part < WRITE_PARTS && this.#mutex.pendingCount === 0);
+    };
+    while (part < WRITE_PARTS && !signal.aborted) await this.#mutex(() => sessions.visit(ADMIN_DATABASE, writeParts));
   }
 }
 

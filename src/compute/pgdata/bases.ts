@@ -66,6 +66,8 @@ export interface BaseUse {
   readonly point: BasePoint;
   /** True if the base was created for this compute. */
   readonly isNew: boolean;
+  /** See `BaseChoice.openXid`. Undefined after a start from a kept cache. */
+  readonly openXid?: number | undefined;
   /** Keeps a superseded base for as long as this directory exists, because its page map refers to the base. */
   keepFor(instanceDir: string): void;
   release(): void;
@@ -354,7 +356,7 @@ export class Bases {
    */
   #accept(
     user: BaseUser,
-    { point, changed }: BaseChoice,
+    { point, changed, openXid }: BaseChoice,
     offered: readonly Base[],
     relations: Forks<RelationFork>,
   ): SharedStart | undefined {
@@ -374,7 +376,7 @@ export class Bases {
     try {
       return {
         relations: shareForks(base.directory, base, relations, changed),
-        base: this.#use(base, user, base !== existing),
+        base: { ...this.#use(base, user, base !== existing), openXid },
       };
     } catch (error) {
       this.#retire(base);

@@ -8,6 +8,7 @@
  *        0      8  magic "STRSTAMP"
  *        8      4  version, 1
  *       16      8  first LSN: the compute's start at which the file was created. A lower stamp counts as this LSN.
+ *       24      8  dirty LSN: a page's stamp counts as at least this LSN while its top bit, the *mark*, is set
  *       64   2176  one byte per piece of 4096 bytes after the header; 1 if the piece has stamps
  *     4096   8 MB  stamps of pages, u64 each, at hash(database, relation) + block number, modulo 2^20
  *        ·  512kB  stamps of truncated and dropped relations, at hash(database, relation), modulo 2^16

@@ -18,7 +18,7 @@ let client: Client;
 
 before(async () => {
   chmodSync(root, 0o755);
-  const sources = ['stress/compare-pages.c', 'pages/hints.c'].map((name) => join(import.meta.dirname, name));
+  const sources = ['stress/compare-pages.c', 'hints.c'].map((name) => join(import.meta.dirname, name));
   execFileSync('cc', ['-std=gnu11', '-O2', '-Wall', '-Wextra', '-Werror', '-o', program, ...sources]);
   cluster = initCluster(root);
   postgres = await startCluster(cluster);

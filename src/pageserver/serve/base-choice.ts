@@ -23,6 +23,7 @@ import { WalIndexError } from '../timeline/wal-index.ts';
 import { resolveLsn } from '../timeline/wal-search.ts';
 import type { ChangedRanges } from './changed-ranges.ts';
 import { ownerOf, pathOf } from './changes.ts';
+import { endedBefore } from './open-transactions.ts';
 import { growth } from './storage-sizes.ts';
 
 const CHANGED_SHARE_MAX = 0.1;
@@ -76,6 +77,13 @@ export async function chooseBase(
     }
   }
   return { point: await whenCached(() => pointAt(timeline, lsn)), obsolete, changed: new Uint32Array() };
+}
+
+/** Returns `BaseChoice.openXid` for a compute of `timeline`. Never rejects, because a start does not need it. */
+export async function openXidAt(timeline: Timeline, { timelineId, lsn }: BasePoint): Promise<number | undefined> {
+  if (timelineId === timeline.timelineId) return undefined;
+  const xid = await whenCached(() => endedBefore(timeline, lsn)).catch(() => undefined);
+  return xid === undefined ? undefined : xid % 2 ** 32;
 }
 
 /**

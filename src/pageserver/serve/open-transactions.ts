@@ -32,7 +32,7 @@ export function openSince(timeline: Timeline, lsn: Lsn): Lsn {
     const message = `a transaction that was open at ${formatLsn(lsn)} began before the retained history`;
     throw new StrataError('history-gone', message);
   };
-  const prepared = owner.scan(prefixRange(KEY_KIND.twoPhase), lsn).map(([{ db, rel }]) => db * 2 ** 32 + rel);
+  const prepared = preparedAt(owner, lsn);
   const preparedSince =
     prepared.length === 0 ? lsn : retained(beforeWrites(owner, Math.min(...prepared), owner.index.startLsn, lsn));
   // Only prepared transactions can continue across a branch point or a shutdown.
@@ -43,6 +43,13 @@ export function openSince(timeline: Timeline, lsn: Lsn): Lsn {
   const oldestXid = oldestOpenXid(owner, state, lsn);
   const found = oldestXid === undefined ? undefined : beforeWrites(owner, oldestXid, startLsn, lsn);
   return Math.min(preparedSince, retained(Math.max(startLsn, found ?? 0)));
+}
+
+/** Returns a full xid before which all transactions have ended at `lsn`, or undefined if none is known. */
+export function endedBefore(timeline: Timeline, lsn: Lsn): number | undefined {
+  const owner = ownerOf(timeline, lsn);
+  const oldestXid = oldestOpenXid(owner, stateAt(owner, lsn), lsn);
+  return oldestXid === undefined ? undefined : Math.min(oldestXid, ...preparedAt(owner, lsn));
 }
 
 /**
@@ -124,6 +131,10 @@ function beforeWrites(owner: Timeline, xid: number, startLsn: Lsn, lsn: Lsn): Ls
   const { endLsn } = resolveRecord(new Indexed(owner), before);
   const stepLsn = endLsn - (endLsn % XID_STEP_BYTES);
   return stepLsn >= oldestLsn ? stepLsn : isUnused(oldestLsn) ? oldestLsn : undefined;
+}
+
+function preparedAt(owner: Timeline, lsn: Lsn): number[] {
+  return owner.scan(prefixRange(KEY_KIND.twoPhase), lsn).map(([{ db, rel }]) => db * 2 ** 32 + rel);
 }
 
 function beginsAt(timeline: Timeline, lsn: Lsn): boolean {

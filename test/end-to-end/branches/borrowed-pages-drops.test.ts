@@ -35,7 +35,7 @@ interface Removal {
 const REMOVALS: readonly Removal[] = [
   { statement: 'DROP TABLE doomed' },
   { statement: 'VACUUM FULL doomed' },
-  { statement: 'VACUUM doomed', waitingQuery: '%stamp dirty buffers%' },
+  { statement: 'VACUUM doomed', waitingQuery: '%mark dirty buffers%' },
   {
     statement: `COMMIT PREPARED 'drop'`,
     beforehand: `BEGIN; DROP TABLE doomed; PREPARE TRANSACTION 'drop'`,

@@ -65,6 +65,14 @@ async function preventPrefetching(): Promise<void> {
   }
 }
 
+/** Keeps the running parent from listing its buffers, so that a branch prefetches nothing before it has a lender. */
+function withoutPrefetching(): Disposable {
+  const list = join(dirname(world.pageMapOf(root.primary)), 'data', 'warm-pages');
+  rmSync(list, { force: true });
+  mkdirSync(list);
+  return { [Symbol.dispose]: () => rmSync(list, { recursive: true }) };
+}
+
 test("a branch scans a table from its parent's files or base, and neither fetches nor copies it", async () => {
   const scan = async (client: Client, endpoint: Endpoint): Promise<void> => {
     const pages = await count(client, `SELECT pg_relation_size('scanned') / ${BLOCK_SIZE}`);
@@ -93,7 +101,7 @@ test("a branch scans a table from its parent's files or base, and neither fetche
   await withBorrower(async () => {}, scan);
 });
 
-test('a branch borrows while its busy parent writes no buffers, and fetches the pages that are dirty there', async () => {
+test('a branch borrows without a checkpoint of its busy parent, and sees the changes that are dirty there', async () => {
   const tables = ['in_base', 'in_file'];
   await onParent((client) => client.query(`${create('in_base')}; ${fill('in_base')}`));
   await world.suspend(root.primary, 'drop cache');
@@ -132,10 +140,7 @@ test('a branch borrows the pages that were dirty in its parent, if that parent h
   const admin = await world.platform.connectAdmin(root.primary.id);
   const writers = `SELECT array_agg(pid) FROM pg_stat_activity WHERE backend_type ~ 'checkpointer|autovacuum launcher'`;
   const pids = await valueOf<number[]>(admin, writers).finally(() => admin.end());
-  // Without the parent's list of its buffers, the branch prefetches nothing before it has a lender.
-  const list = join(dirname(world.pageMapOf(root.primary)), 'data', 'warm-pages');
-  rmSync(list, { force: true });
-  mkdirSync(list);
+  using _ = withoutPrefetching();
   for (const pid of pids) process.kill(pid, 'SIGSTOP');
   try {
     await onParent(async (open) => {
@@ -145,6 +150,7 @@ test('a branch borrows the pages that were dirty in its parent, if that parent h
         // The WAL record of this lock is an unimportant one.
         () => open.query('LOCK loaded'),
         async (client, endpoint) => {
+          await world.untilLenderHasWritten(endpoint);
           const earlier = world.cacheUse(endpoint).borrowed;
           assert.equal(await count(client, 'SELECT count(pad) FROM loaded'), ROWS);
           assert(world.cacheUse(endpoint).borrowed - earlier > 300, 'the pages of the table were borrowed');
@@ -153,27 +159,35 @@ test('a branch borrows the pages that were dirty in its parent, if that parent h
     });
   } finally {
     for (const pid of pids) process.kill(pid, 'SIGCONT');
-    rmSync(list, { recursive: true });
   }
 });
 
-test("a branch ignores hint bits and dead index entries that its parent's later commits have caused", async () => {
+test("a branch ignores the hints and dead index entries that its parent's later commits have caused", async () => {
+  using _ = withoutPrefetching();
   await onParent(async (open) => {
-    await open.query(`${['inserted', 'prepared', 'deleted'].map(create).join(';')}; ${fill('deleted')}`);
+    await open.query(`${['inserted', 'vacuumed', 'prepared', 'deleted'].map(create).join(';')}; ${fill('deleted')}`);
     await open.query(`BEGIN; ${fill('prepared')}; PREPARE TRANSACTION 'later'`);
-    await open.query(`BEGIN; ${fill('inserted')}; CHECKPOINT`);
+    await open.query(`BEGIN; ${fill('inserted')}; ${fill('vacuumed')}; CHECKPOINT`);
     const commitAndRead = async (): Promise<void> => {
-      for (const sql of ['COMMIT', `COMMIT PREPARED 'later'`, 'DELETE FROM deleted']) await open.query(sql);
+      for (const sql of ['COMMIT', `COMMIT PREPARED 'later'`, 'DELETE FROM deleted', 'VACUUM vacuumed'])
+        await open.query(sql);
       await open.query('SELECT count(pad) FROM inserted; SELECT count(pad) FROM prepared');
       await open.query(`${BY_INDEX} SELECT count(*) FROM deleted WHERE id > 0`);
     };
-    await withBorrower(commitAndRead, async (client) => {
+    await withBorrower(commitAndRead, async (client, endpoint) => {
+      await world.untilLenderHasWritten(endpoint);
+      const earlier = world.cacheUse(endpoint).borrowed;
+      assert.equal(await count(client, 'SELECT count(pad) FROM inserted'), 0);
+      assert(
+        world.cacheUse(endpoint).borrowed - earlier > 300,
+        'the pages that were dirty in the parent were borrowed',
+      );
       const found = {
-        inserted: await count(client, 'SELECT count(pad) FROM inserted'),
+        vacuumed: await count(client, 'SELECT count(pad) FROM vacuumed'),
         prepared: await count(client, 'SELECT count(pad) FROM prepared'),
         deleted: await count(client, `${BY_INDEX} SELECT count(*) FROM deleted WHERE id > 0`),
       };
-      assert.deepEqual(found, { inserted: 0, prepared: 0, deleted: ROWS });
+      assert.deepEqual(found, { vacuumed: 0, prepared: 0, deleted: ROWS });
     });
   });
 });

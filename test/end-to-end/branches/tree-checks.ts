@@ -59,7 +59,7 @@ export async function checkRows(client: Client, { name, kind, rows }: Table): Pr
   }
 }
 
-export async function checkPages(client: Client, { name }: Table): Promise<void> {
+export async function checkPages(client: Client, { name }: Pick<Table, 'name'>): Promise<void> {
   const { rows } = await client.query(`
     SELECT 'heap: ' || msg AS problem FROM verify_heapam('${name}', check_toast => true)
     UNION ALL SELECT 'PD_ALL_VISIBLE is missing in block ' || blkno FROM pg_visibility('${name}')
@@ -74,7 +74,7 @@ export async function checkPages(client: Client, { name }: Table): Promise<void>
  * Returns a digest of the physical state of rows: the `ctid` and `xmin` of every row in `tables` and in three system
  * catalogs. It covers what the test's in-memory copy of the tables cannot predict.
  */
-export async function physicalDigest(client: Client, tables: readonly Table[]): Promise<string> {
+export async function physicalDigest(client: Client, tables: readonly Pick<Table, 'name'>[]): Promise<string> {
   const digests = [...tables.map(({ name }) => name), 'pg_attribute', 'pg_depend', 'pg_index'].map(
     (name) => `'${name}', (SELECT md5(string_agg(concat(ctid, xmin), ' ' ORDER BY ctid)) FROM ${name})`,
   );

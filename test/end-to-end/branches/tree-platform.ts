@@ -1,6 +1,6 @@
 /** A running platform for the random branch test, with methods that operate on its branches and inject faults. */
 import assert from 'node:assert/strict';
-import { chmodSync, mkdtempSync, rmSync, statSync, writeFileSync } from 'node:fs';
+import { chmodSync, globSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import type { Client } from 'pg';
@@ -45,6 +45,7 @@ export class TreePlatform {
     const env = {
       ...clock.environment,
       STRATA_TEST_LEASE_SECONDS: String(LEASE_SECONDS),
+      STRATA_TEST_LENDING_DEMAND_BYTES: '0',
       STRATA_TEST_NO_BASES: join(scratch, 'no-bases'),
     };
     const tree = new TreePlatform(await TestPlatform.start({ env }), scratch, clock);
@@ -215,6 +216,15 @@ export class TreePlatform {
 
   async untilBorrowing(endpoint: Endpoint): Promise<void> {
     await waitUntil(() => this.isBorrowing(endpoint), `${endpoint.id} has a lender`, WAIT_MS);
+  }
+
+  async untilLenderHasWritten({ id }: Endpoint): Promise<void> {
+    const isLogged = (line: string): boolean => line.includes(id) && line.includes('has written its dirty buffers');
+    const hasWritten = (): boolean =>
+      globSync(join(this.platform.dataDir, 'logs', '*.log')).some((path) =>
+        readFileSync(path, 'utf8').split('\n').some(isLogged),
+      );
+    await waitUntil(hasWritten, `the lender of ${id} has written its dirty buffers`, WAIT_MS);
   }
 
   /** Computes that start during `work` use no base (the cache of pages that computes share). */

@@ -11,6 +11,7 @@ import { DESCRIPTION_FILE, limitBase } from '../../../src/compute/pgdata/base-fi
 import { parseLsn } from '../../../src/postgres/lsn.ts';
 import { waitUntil } from '../../harness/platform.ts';
 import { CHECK_FUNCTIONS, checkPages, checkRows, physicalDigest, valueOf } from './tree-checks.ts';
+import { checkLedger, CREATE_LEDGER, keepBusy, LEDGER } from './tree-ledger.ts';
 import { beginTransaction, changeRows, createTable, deleteTail, endTransaction, pick, truncate } from './tree-model.ts';
 import type { Contents, Random, Table } from './tree-model.ts';
 import type { Endpoint, TreePlatform } from './tree-platform.ts';
@@ -84,6 +85,7 @@ export class RandomTree {
       const admin = await this.#world.platform.connectAdmin(root.primary.id);
       await admin.query(CHECK_FUNCTIONS).finally(() => admin.end());
       await client.query('CREATE SEQUENCE counter; CREATE TABLE ticks AS SELECT 0 AS n');
+      await client.query(CREATE_LEDGER);
       for (const table of tables) await client.query(createTable(this.#random, table));
       await this.#mark(root, client);
       for (const table of tables) await client.query(changeRows(this.#random, table));
@@ -316,8 +318,8 @@ export class RandomTree {
 
   /**
    * Creates a branch that borrows pages from its parent's compute. The parent changes its pages before the branch
-   * starts, and again while the branch reads them. The branch must have the expected rows and intact pages, and must
-   * equal a compute that fetches every page from the pageserver.
+   * starts, and again while the branch reads them. It is usually busy throughout. The branch must have the expected
+   * rows and intact pages, and must equal a compute that fetches every page from the pageserver.
    */
   async #borrow(parent: Branch, fate: LenderFate): Promise<void> {
     const world = this.#world;
@@ -325,6 +327,7 @@ export class RandomTree {
     await this.#check(parent);
     await this.#disturb(parent, 2);
     await this.#session(parent, (client) => world.requireNewBase(client));
+    const calmDown = this.#random(4) > 0 ? keepBusy(world, parent.primary) : async () => {};
     const name = `b${++this.#branchCount}`;
     const { id, contents } = await this.#duringTransactions(
       parent,
@@ -333,13 +336,16 @@ export class RandomTree {
       async () => void (this.#random(2) === 0 && (await this.#session(parent, (client) => client.query('CHECKPOINT')))),
     );
     await this.#disturb(parent, this.#random(3));
-    if (fate === 'was suspended before the branch started') await this.#suspend(parent, 'keep cache');
+    if (fate === 'was suspended before the branch started') {
+      await calmDown();
+      await this.#suspend(parent, 'keep cache');
+    }
     const child: Branch = { id, name, parent, primary: await world.createPrimary(id), contents, isCold: true };
     this.#branches.push(child);
     await world.session(child.primary, () => world.untilBorrowing(child.primary));
 
     const logged = contents.tables.filter(({ kind }) => kind !== 'unlogged');
-    const digestOf = (client: Client): Promise<string> => physicalDigest(client, logged);
+    const digestOf = (client: Client): Promise<string> => physicalDigest(client, [...logged, LEDGER]);
     const check = (tables: readonly Table[]): Promise<void> =>
       world.session(child.primary, async (client) => {
         await this.#checkLogged(client, tables);
@@ -348,6 +354,8 @@ export class RandomTree {
     // The branch reads each table from disk only once, so check one table before, two during and one after the change.
     const order = [...logged].map((_, index) => logged[(index + this.#branchCount) % logged.length]!);
     await check(order.slice(0, 1));
+    await world.session(child.primary, checkLedger);
+    await calmDown();
     await Promise.all([check(order.slice(1, 3)), this.#meetFate(parent, fate)]);
     await check(order.slice(3));
     const digest = await world.session(child.primary, digestOf);

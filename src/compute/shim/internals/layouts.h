@@ -886,14 +886,18 @@ DERIVED(PD_PRUNE_XID, 20, offsetof(PageHeaderData, pd_prune_xid))
 DERIVED(PAGE_HEADER_BYTES, 24, SizeOfPageHeaderData)
 DERIVED(PAGE_VERSION, 8192 | 4, BLCKSZ | PG_PAGE_LAYOUT_VERSION)
 CONSTANT(PD_PAGE_FULL, 0x0002)
+CONSTANT(PD_ALL_VISIBLE, 0x0004)
 ASSUME(sizeof(ItemIdData) == 4)
 CONSTANT(LP_NORMAL, 1)
 CONSTANT(LP_DEAD, 3)
 
+DERIVED(T_XMIN, 0, offsetof(HeapTupleHeaderData, t_choice.t_heap.t_xmin))
+DERIVED(T_XMAX, 4, offsetof(HeapTupleHeaderData, t_choice.t_heap.t_xmax))
 DERIVED(T_INFOMASK, 20, offsetof(HeapTupleHeaderData, t_infomask))
 DERIVED(TUPLE_HEADER_BYTES, 23, SizeofHeapTupleHeader)
 DERIVED(XMIN_HINTS, 0x0300, HEAP_XMIN_COMMITTED | HEAP_XMIN_INVALID)
 DERIVED(XMAX_HINTS, 0x0c00, HEAP_XMAX_COMMITTED | HEAP_XMAX_INVALID)
+CONSTANT(HEAP_XMAX_IS_MULTI, 0x1000)
 
 /*
  * B-tree, hash and GiST pages all have a 16-byte special space, which ends with 2 bytes of flags and a 2-byte page ID.

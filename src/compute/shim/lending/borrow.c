@@ -25,6 +25,7 @@
 
 /* A process keeps at most this many of the lender's files open. Postgres leaves ten descriptors to other code. */
 #define OPEN_FILES 4
+#define KEEP_OPEN_MS 1000
 
 /* The directory that contains the bases of this compute's group. */
 static char bases_directory[PATH_MAX];
@@ -46,6 +47,8 @@ static struct lent_file {
 	const struct map_entry *entry;
 	int fd;
 } lent_files[OPEN_FILES];
+/* When to close them; 0 if none has been opened since they were last closed. */
+static int64_t close_at_ms;
 
 void borrow_load(const char *base_directory)
 {
@@ -166,10 +169,22 @@ static void close_file(struct lent_file *file)
 	file->entry = NULL;
 }
 
-void borrow_sleep(void)
+int borrow_epoll_wait(int epoll, struct epoll_event *events, int most, int timeout)
 {
+	if (close_at_ms == 0)
+		return real.epoll_wait(epoll, events, most, timeout);
+	int64_t left_ms = close_at_ms - now_ms();
+	if (left_ms > 0) {
+		bool ends_sooner = timeout >= 0 && timeout <= left_ms;
+		int count = real.epoll_wait(epoll, events, most, ends_sooner ? timeout : (int)left_ms);
+		if (count != 0 || ends_sooner)
+			return count;
+		timeout -= timeout < 0 ? 0 : (int)left_ms;
+	}
 	for (int i = 0; i < OPEN_FILES; i++)
 		close_file(&lent_files[i]);
+	close_at_ms = 0;
+	return real.epoll_wait(epoll, events, most, timeout);
 }
 
 void borrow_forget(int fd)
@@ -207,6 +222,8 @@ static int lenders_fd(const struct map_entry *entry, enum page_place place)
 			return lent_files[i].fd;
 	struct lent_file *file = &lent_files[next++ % OPEN_FILES];
 	close_file(file);
+	if (close_at_ms == 0)
+		close_at_ms = now_ms() + KEEP_OPEN_MS;
 	file->fd = open_lenders_file(wanted);
 	if (file->fd >= 0)
 		file->entry = wanted;

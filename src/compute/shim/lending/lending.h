@@ -6,6 +6,8 @@
 #ifndef STRATA_LENDING_H
 #define STRATA_LENDING_H
 
+#include <sys/epoll.h>
+
 #include "../pages/pages.h"
 
 /* --- stamps.c --- */
@@ -22,7 +24,8 @@ struct stamps {
 	uint32_t version;
 	uint8_t zero[4];
 	uint64_t first_lsn;
-	uint8_t zeroes[40];
+	_Atomic uint64_t dirty_lsn;
+	uint8_t zeroes[32];
 	_Atomic uint8_t is_piece_used[4032];
 	_Atomic uint64_t slots[PAGE_STAMPS + RELATION_STAMPS];
 };
@@ -40,21 +43,23 @@ void stamps_hook(void);
 struct stamps *stamps_map(const char *page_map, const struct map_use *use, bool is_writable);
 /*
  * Stamps blocks [first, end) of a relation file with the WAL insert position. Call after copying the pages out of
- * shared buffers, where other processes can still set hint bits, and before writing the copy to the file.
+ * shared buffers, where other processes can still set hint bits, and before writing the copy to the file. `page` is
+ * that copy if it is one whole page, and otherwise NULL. In `stamps_write_marked_buffers`, the copy can lose hints.
  */
-void stamps_note_write(const struct file_key *key, uint32_t first, uint32_t end);
+void stamps_note_write(const struct file_key *key, uint32_t first, uint32_t end, uint8_t *page);
 /* Stamps blocks [first, end) with the LSN at which they were fetched. Call before writing them to the file. */
 void stamps_note_fetch(const struct file_key *key, uint32_t first, uint32_t end, uint64_t lsn);
 /* Stamps a whole relation with the WAL insert position. Call before truncating, deleting or renaming its file. */
 void stamps_note_removal(const struct file_key *key);
+/* Marks the page of each dirty shared buffer as outdated up to the WAL insert position. Call in a backend. */
+void stamps_mark_dirty_buffers(void);
 /*
- * Writes the dirty shared buffers, with `lsn` as their stamp, as long as nothing has changed since `lsn`. That must be
- * the end of a WAL record. Call in a backend, before `stamps_note_dirty_buffers`.
+ * Writes the marked pages that have not changed since `lsn`, with `lsn` as their stamp. `lsn` must be the end of a WAL
+ * record. All transactions before `open_xid` must have ended there; 0 means unknown. One call covers part `part` of
+ * `part_count`. Call in a backend, never together with `stamps_mark_dirty_buffers`, and end the session afterwards.
  */
-void stamps_write_idle_buffers(uint64_t lsn);
-/* Stamps the page of each dirty shared buffer with an LSN after the WAL insert position. Call in a backend. */
-void stamps_note_dirty_buffers(void);
-/* Returns an LSN at or after the last write of the block to its file. */
+void stamps_write_marked_buffers(uint64_t lsn, uint32_t open_xid, uint32_t part, uint32_t part_count);
+/* Returns the earliest LSN for which the file may have the right version of the block. */
 uint64_t stamp_of_page(const struct stamps *stamps, const struct map_entry *entry, uint32_t block);
 /* Returns an LSN at or after the last truncation or drop of the relation. */
 uint64_t stamp_of_relation(const struct stamps *stamps, const struct map_entry *entry);
@@ -78,9 +83,9 @@ void borrow_advise(int fd, enum page_place place, off_t offset, size_t length);
 /* Call before descriptor number `fd` is closed or reused. */
 void borrow_forget(int fd);
 /*
- * Closes this process's descriptors of the lender's files. Call before the process waits, so that an idle session does
- * not hold the disk space of deleted files.
+ * Like epoll_wait, but closes this process's descriptors of the lender's files once they are a second old. A session
+ * thus neither opens them for each query, nor holds the disk space of deleted files.
  */
-void borrow_sleep(void);
+int borrow_epoll_wait(int epoll, struct epoll_event *events, int most, int timeout);
 
 #endif

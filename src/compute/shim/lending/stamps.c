@@ -6,8 +6,11 @@
  * Stamps are kept in a hash table in a shared file (compute/pgdata/stamps.ts), and only ever increase. Pages that share
  * a slot get the latest of their stamps, so a collision only makes a borrower fetch a page.
  *
- * A file is outdated while its page is dirty in shared buffers. Before a branch borrows, those pages get a stamp too.
- * A lender that has been idle since the branch point writes them instead, so that they can be borrowed.
+ * A file is outdated while its page is dirty in shared buffers. Before a branch borrows, a *pass* over the buffers
+ * *marks* the slots of those pages. A marked slot counts as stamped with `dirty_lsn`, which is after the pass began.
+ * Unlike a stamp, a mark can be removed: the lender writes the page that owns the mark, without the hints that are
+ * later than the branch point. If the page LSN is not later either, the branch point becomes the page's stamp. A second
+ * dirty page in the slot, or the next pass, turns the mark into a stamp.
  *
  * Postgres discards the dirty buffers of a dropped or truncated relation, which leaves outdated pages in its files.
  * Such a relation is stamped as a whole. If anything cannot be stamped, the compute stops lending.
@@ -18,11 +21,23 @@
 #include <sys/mman.h>
 #include <unistd.h>
 
+#include "../buffers/buffers.h"
+#include "../hints.h"
 #include "lending.h"
 
+#define MARK (UINT64_C(1) << 63)
+
 static struct stamps *own;
-/* The LSN that this backend was given in `stamps_write_idle_buffers`, or 0. */
-static uint64_t idle_lsn;
+/* The page that owns each slot's mark, and its buffer, in shared memory. NULL if there was no room. */
+static struct owner {
+	uint32_t db, rel, block;
+	int buffer;
+} *owners;
+/* What this backend was given in `stamps_write_marked_buffers`, or zeros. */
+static struct {
+	uint64_t lsn;
+	uint32_t open_xid;
+} branch_point;
 
 /* --- the stamps file --- */
 
@@ -103,22 +118,36 @@ static uint32_t relation_slot(uint32_t db, uint32_t rel)
 static uint64_t read_slot(const struct stamps *stamps, uint32_t slot)
 {
 	uint64_t lsn = atomic_load(&stamps->is_piece_used[slot / STAMPS_PER_PIECE]) ? atomic_load(&stamps->slots[slot]) : 0;
-	return lsn > stamps->first_lsn ? lsn : stamps->first_lsn;
+	uint64_t least = (lsn & MARK) != 0 ? atomic_load(&stamps->dirty_lsn) : stamps->first_lsn;
+	return (lsn & ~MARK) > least ? lsn & ~MARK : least;
+}
+
+/* Returns false if the slot cannot be written. The compute then lends no more. */
+static bool use_slot(uint32_t slot)
+{
+	_Atomic uint8_t *is_used = &own->is_piece_used[slot / STAMPS_PER_PIECE];
+	if (atomic_load(is_used))
+		return true;
+	if (!reserve(offsetof(struct stamps, slots) + slot * sizeof *own->slots)) {
+		stop_lending();
+		return false;
+	}
+	atomic_store(is_used, 1);
+	return true;
 }
 
 static void raise_slot(uint32_t slot, uint64_t lsn)
 {
-	_Atomic uint8_t *is_used = &own->is_piece_used[slot / STAMPS_PER_PIECE];
-	if (!atomic_load(is_used)) {
-		if (!reserve(offsetof(struct stamps, slots) + slot * sizeof *own->slots)) {
-			stop_lending();
-			return;
-		}
-		atomic_store(is_used, 1);
-	}
+	if (!use_slot(slot))
+		return;
 	uint64_t seen = atomic_load(&own->slots[slot]);
-	while (seen < lsn && !atomic_compare_exchange_weak(&own->slots[slot], &seen, lsn))
+	while ((seen & ~MARK) < lsn && !atomic_compare_exchange_weak(&own->slots[slot], &seen, (seen & MARK) | lsn))
 		continue;
+}
+
+static bool is_marked(uint32_t slot)
+{
+	return atomic_load(&own->is_piece_used[slot / STAMPS_PER_PIECE]) && (atomic_load(&own->slots[slot]) & MARK) != 0;
 }
 
 uint64_t stamp_of_page(const struct stamps *stamps, const struct map_entry *entry, uint32_t block)
@@ -141,14 +170,30 @@ static bool is_stamped(const struct file_key *key)
 /* Returns the WAL insert position. Only a Postgres that writes WAL has one; any other process gets the highest LSN. */
 static uint64_t insert_lsn(void)
 {
-	return config.postmaster == 0 || RecoveryInProgress() ? UINT64_MAX : GetXLogInsertRecPtr();
+	return config.postmaster == 0 || RecoveryInProgress() ? ~MARK : GetXLogInsertRecPtr();
 }
 
 /*
- * Returns true if all WAL records after `idle_lsn` are unimportant ones, which change no page and end no transaction.
- * An idle Postgres writes such a record within 15 seconds, to list the running transactions.
+ * Returns true if all WAL records after the branch point are unimportant ones, which change no page and end no
+ * transaction. An idle Postgres writes such a record within 15 seconds, to list the running transactions.
  */
-static bool is_idle(void) { return idle_lsn != 0 && GetLastImportantRecPtr() < idle_lsn; }
+static bool is_idle(void)
+{
+	/* The check takes every WAL insertion lock, so it is not repeated on a busy server. */
+	static bool was_busy;
+	was_busy = was_busy || GetLastImportantRecPtr() >= branch_point.lsn;
+	return !was_busy;
+}
+
+/* A page without an LSN is empty or unlogged. */
+static bool is_unchanged(const uint8_t *page) { return page_lsn(page) != 0 && page_lsn(page) <= branch_point.lsn; }
+
+/* Tries to make the copy of a shared buffer valid at the branch point. */
+static bool date_back(uint8_t *page)
+{
+	return is_unchanged(page) &&
+	       (is_idle() || (branch_point.open_xid != 0 && hints_remove_since(page, branch_point.open_xid)));
+}
 
 static void stamp_pages(const struct file_key *key, uint32_t first, uint32_t end, uint64_t lsn)
 {
@@ -156,10 +201,10 @@ static void stamp_pages(const struct file_key *key, uint32_t first, uint32_t end
 		raise_slot(page_slot(key->db, key->rel, key->segment, block), lsn);
 }
 
-void stamps_note_write(const struct file_key *key, uint32_t first, uint32_t end)
+void stamps_note_write(const struct file_key *key, uint32_t first, uint32_t end, uint8_t *page)
 {
 	if (is_stamped(key))
-		stamp_pages(key, first, end, is_idle() ? idle_lsn : insert_lsn());
+		stamp_pages(key, first, end, page != NULL && date_back(page) ? branch_point.lsn : insert_lsn());
 }
 
 void stamps_note_fetch(const struct file_key *key, uint32_t first, uint32_t end, uint64_t lsn)
@@ -186,39 +231,6 @@ static bool read_dirty_tag(int buffer, uint32_t tag[5])
 	return true;
 }
 
-/* A buffer that is in use stays dirty. */
-static void write_buffer(int buffer, const uint32_t tag[5])
-{
-	int number = buffer + 1;
-	if (!ReadRecentBuffer((RelFileLocator){tag[0], tag[1], tag[2]}, (int)tag[3], tag[4], number))
-		return;
-	if (ConditionalLockBuffer(number)) {
-		FlushOneBuffer(number);
-		UnlockReleaseBuffer(number);
-	} else {
-		ReleaseBuffer(number);
-	}
-}
-
-/*
- * A checkpoint would not do, because it writes an important record first in Postgres 17 and later. Nor would it stop
- * when the server gets busy. Pages that are written after that cannot be lent.
- */
-void stamps_write_idle_buffers(uint64_t lsn)
-{
-	idle_lsn = lsn;
-	for (int i = 0; i < NBuffers; i++) {
-		uint32_t tag[5];
-		if (!read_dirty_tag(i, tag) || tag[1] == 0)
-			continue;
-		if (!is_idle())
-			return;
-		write_buffer(i, tag);
-		if (InterruptPending)
-			ProcessInterrupts();
-	}
-}
-
 /* Waits for the operations that are running now, and that would delay the given phase of a checkpoint. */
 static void await_delaying(int phase)
 {
@@ -232,27 +244,92 @@ static void await_delaying(int phase)
 	pfree(transactions);
 }
 
+/* The page of an earlier mark may have been discarded, so the mark becomes a stamp. */
+static void settle_marks(void)
+{
+	uint64_t lsn = atomic_load(&own->dirty_lsn);
+	for (uint32_t piece = 0; piece < PAGE_STAMPS; piece += STAMPS_PER_PIECE) {
+		if (!atomic_load(&own->is_piece_used[piece / STAMPS_PER_PIECE]))
+			continue;
+		for (uint32_t slot = piece; slot < piece + STAMPS_PER_PIECE; slot++)
+			if (is_marked(slot)) {
+				raise_slot(slot, lsn);
+				atomic_fetch_and(&own->slots[slot], ~MARK);
+			}
+	}
+}
+
+static void mark_page(struct owner owner)
+{
+	uint32_t slot = page_slot(owner.db, owner.rel, 0, owner.block);
+	if (owners == NULL || is_marked(slot)) {
+		raise_slot(slot, atomic_load(&own->dirty_lsn));
+	} else if (use_slot(slot)) {
+		owners[slot] = owner;
+		atomic_fetch_or(&own->slots[slot], MARK);
+	}
+}
+
 /*
  * Finds the buffers as a checkpoint does, and waits for the same operations: first for those that log a change before
  * they mark its buffer dirty, and at the end for truncations that have discarded buffers.
  *
  * No buffer header is locked. A buffer keeps its tag and stays dirty until its page is written or discarded. If the tag
- * changes during the read, the page therefore needs no stamp, and a stamp on another page only causes a fetch.
+ * changes during the read, the page therefore needs no mark, and a mark on another page only causes a fetch.
  */
-void stamps_note_dirty_buffers(void)
+void stamps_mark_dirty_buffers(void)
 {
+	if (own == NULL)
+		return;
+	settle_marks();
 	/* A base can be exactly at the insert position, and must not borrow these pages. */
-	uint64_t lsn = GetXLogInsertRecPtr() + 1;
+	atomic_store(&own->dirty_lsn, GetXLogInsertRecPtr() + 1);
 	await_delaying(DELAY_CHKPT_START);
 	for (int i = 0; i < NBuffers; i++) {
 		uint32_t tag[5];
-		if (!read_dirty_tag(i, tag))
-			continue;
-		struct file_key key = {.spc = tag[0], .db = tag[1], .rel = tag[2], .fork = tag[3]};
-		if (is_stamped(&key))
-			stamp_pages(&key, tag[4], tag[4] + 1, lsn);
+		if (read_dirty_tag(i, tag) && is_stamped(&(struct file_key){.spc = tag[0], .fork = tag[3]}))
+			mark_page((struct owner){.db = tag[1], .rel = tag[2], .block = tag[4], .buffer = i + 1});
 	}
 	await_delaying(DELAY_CHKPT_COMPLETE);
+}
+
+/*
+ * Returns true if the page's file is now up to date. Never waits for a buffer that is in use. Nor does it wait for a
+ * WAL flush, because the branch point is committed.
+ */
+static bool write_unchanged(struct owner owner)
+{
+	RelFileLocator file = {DEFAULTTABLESPACE_OID, owner.db, owner.rel};
+	if (owner.buffer == 0 || !ReadRecentBuffer(file, 0, owner.block, owner.buffer))
+		return false;
+	if (!ConditionalLockBuffer(owner.buffer)) {
+		ReleaseBuffer(owner.buffer);
+		return false;
+	}
+	bool is_written = is_unchanged((const uint8_t *)BufferBlocks + (size_t)(owner.buffer - 1) * PAGE_SIZE_BYTES);
+	if (is_written)
+		FlushOneBuffer(owner.buffer);
+	UnlockReleaseBuffer(owner.buffer);
+	return is_written;
+}
+
+/* The order of the slots is that of the blocks, so a borrower's scan can follow the writes. */
+void stamps_write_marked_buffers(uint64_t lsn, uint32_t open_xid, uint32_t part, uint32_t part_count)
+{
+	if (own == NULL || owners == NULL || atomic_load(&own->dirty_lsn) <= lsn || part >= part_count)
+		return;
+	branch_point.lsn = lsn;
+	branch_point.open_xid = open_xid;
+	uint32_t count = PAGE_STAMPS / part_count;
+	for (uint32_t slot = part * count; slot < (part + 1) * count; slot++) {
+		if (!is_marked(slot) || (atomic_load(&own->slots[slot]) & ~MARK) > lsn || !write_unchanged(owners[slot]))
+			continue;
+		uint64_t seen = atomic_load(&own->slots[slot]);
+		if ((seen & ~MARK) <= lsn)
+			atomic_compare_exchange_strong(&own->slots[slot], &seen, seen & ~MARK);
+		if (InterruptPending)
+			ProcessInterrupts();
+	}
 }
 
 /* --- dirty buffers that Postgres discards before it removes their files --- */
@@ -288,10 +365,11 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	next_utility(planned, query, read_only, context, parameters, environment, receiver, completion);
 }
 
-/* Registers the callback in the postmaster, so that every process has it, including logical replication workers. */
+/* Runs in the postmaster, so that every process has the callback, including logical replication workers. */
 static void on_start(void)
 {
 	next_start();
+	owners = buffers_reserve(PAGE_STAMPS * sizeof *owners);
 	RegisterXactCallback(on_transaction, NULL);
 }
 

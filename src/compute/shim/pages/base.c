@@ -30,7 +30,7 @@
 
 #include "../lending/lending.h"
 #include "checksums.h"
-#include "hints.h"
+#include "../hints.h"
 #include "page-checksum.h"
 #include "pages.h"
 

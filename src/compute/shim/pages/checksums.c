@@ -227,7 +227,10 @@ static void note_written_lsn(uint64_t lsn)
 		continue;
 }
 
-/* Like `write_fully`, but also updates the checksums. The range must cover at most MAX_RUN pages. */
+/*
+ * Like `write_fully`, but also updates the checksums. The range must cover at most MAX_RUN pages, and the caller must
+ * have stamped them.
+ */
 static size_t write_pages(int fd, const uint8_t *bytes, size_t length, off_t offset, bool is_change)
 {
 	struct open_file *file = &open_files[fd];
@@ -235,10 +238,6 @@ static size_t write_pages(int fd, const uint8_t *bytes, size_t length, off_t off
 	if (target < 0)
 		return 0;
 	uint32_t first = (uint32_t)(offset / PAGE_SIZE_BYTES), end = (uint32_t)blocks_in(offset + (off_t)length);
-	if (is_change)
-		stamps_note_write(&file->key, first, end);
-	else
-		stamps_note_fetch(&file->key, first, end, clean_lsn());
 	uint64_t before[MAX_RUN];
 	for (uint32_t block = first; block < end; block++)
 		before[block - first] = lock_slot(&file->slots[block]);
@@ -267,6 +266,7 @@ static size_t write_pages(int fd, const uint8_t *bytes, size_t length, off_t off
 int checksums_store(int fd, uint32_t first, uint32_t count, const uint8_t *pages)
 {
 	size_t length = (size_t)count * PAGE_SIZE_BYTES;
+	stamps_note_fetch(&open_files[fd].key, first, first + count, clean_lsn());
 	return write_pages(fd, pages, length, offset_of(first), false) == length ? 0 : -1;
 }
 
@@ -302,6 +302,9 @@ ssize_t checksums_write(int fd, const struct iovec *parts, int count, off_t offs
 				taken = 0;
 			}
 		}
+		bool is_one_page = at % PAGE_SIZE_BYTES == 0 && length == PAGE_SIZE_BYTES;
+		stamps_note_write(&open_files[fd].key, (uint32_t)(at / PAGE_SIZE_BYTES),
+		                  (uint32_t)blocks_in(at + (off_t)length), is_one_page ? copy : NULL);
 		size_t done = length == 0 ? 0 : write_pages(fd, copy, length, at, true);
 		total += done;
 		if (done < length)

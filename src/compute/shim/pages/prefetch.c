@@ -4,8 +4,8 @@
  *
  *   LOAD 'strata: fetch DATABASE/FILE FIRST END FIRST END …'   ascending block ranges [FIRST, END) of a main fork
  *   LOAD 'strata: list buffers'                                lists the pages for a new branch to prefetch (warm.c)
- *   LOAD 'strata: write idle buffers LSN'                      prepares to lend pages to a new branch (stamps.c)
- *   LOAD 'strata: stamp dirty buffers'                         completes that preparation
+ *   LOAD 'strata: mark dirty buffers'                          prepares to lend pages to a new branch (stamps.c)
+ *   LOAD 'strata: write marked buffers LSN XID PART PARTS'     lets that branch borrow the marked pages too
  *   LOAD 'strata: grow buffers COUNT'                          adds shared buffers (buffers/pool.c)
  *
  * Prefetching is advisory: a missing file or a failed fetch is not an error. The commands are recognized only as
@@ -25,8 +25,8 @@
 
 #define FETCH "LOAD 'strata: fetch "
 #define LIST_BUFFERS "LOAD 'strata: list buffers'"
-#define WRITE_BUFFERS "LOAD 'strata: write idle buffers "
-#define STAMP_BUFFERS "LOAD 'strata: stamp dirty buffers'"
+#define WRITE_BUFFERS "LOAD 'strata: write marked buffers "
+#define MARK_BUFFERS "LOAD 'strata: mark dirty buffers'"
 #define GROW_BUFFERS "LOAD 'strata: grow buffers "
 
 static ProcessUtility_hook_type next;
@@ -76,6 +76,16 @@ static void fetch(const char *text)
 	close_segment(fd);
 }
 
+static void write_buffers(const char *text)
+{
+	char *end;
+	uint64_t lsn = strtoull(text, &end, 10);
+	uint32_t open_xid, part, part_count;
+	text = end;
+	if (take_number(&text, &open_xid) && take_number(&text, &part) && take_number(&text, &part_count))
+		stamps_write_marked_buffers(lsn, open_xid, part, part_count);
+}
+
 static void on_utility(void *planned, const char *query, bool read_only, int context, void *parameters,
                        void *environment, void *receiver, void *completion)
 {
@@ -85,9 +95,9 @@ static void on_utility(void *planned, const char *query, bool read_only, int con
 	else if (is_command && strcmp(query, LIST_BUFFERS) == 0)
 		warm_save();
 	else if (is_command && strncmp(query, WRITE_BUFFERS, strlen(WRITE_BUFFERS)) == 0)
-		stamps_write_idle_buffers(strtoull(query + strlen(WRITE_BUFFERS), NULL, 10));
-	else if (is_command && strcmp(query, STAMP_BUFFERS) == 0)
-		stamps_note_dirty_buffers();
+		write_buffers(query + strlen(WRITE_BUFFERS));
+	else if (is_command && strcmp(query, MARK_BUFFERS) == 0)
+		stamps_mark_dirty_buffers();
 	else if (is_command && strncmp(query, GROW_BUFFERS, strlen(GROW_BUFFERS)) == 0)
 		buffers_grow(atoi(query + strlen(GROW_BUFFERS)));
 	else

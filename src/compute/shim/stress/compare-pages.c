@@ -9,7 +9,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "../pages/hints.h"
+#include "../hints.h"
 
 int main(int argc, char **argv)
 {

@@ -160,9 +160,8 @@ EXPORT int epoll_wait(int epoll, struct epoll_event *events, int most, int timeo
 	if (timeout != 0)
 		buffers_follow();
 	memory_limit_sleep();
-	borrow_sleep();
 	positions_sleep();
 	if (client_fd >= 0 && is_unanswered() && (timeout < 0 || timeout > MOST_WAIT_MS))
 		wait_for_client();
-	return real.epoll_wait(epoll, events, most, timeout);
+	return borrow_epoll_wait(epoll, events, most, timeout);
 }

@@ -6,7 +6,7 @@ import type { RpcContext, RpcReply } from '../../../base/net/rpc.ts';
 import { formatLsn, segmentStart } from '../../../postgres/lsn.ts';
 import type { Lsn } from '../../../postgres/lsn.ts';
 import { decodeCheckpointState } from '../../ingest/checkpoint-state.ts';
-import { chooseBase } from '../base-choice.ts';
+import { chooseBase, openXidAt } from '../base-choice.ts';
 import { type BasebackupRequest, BranchPointBasebackups } from '../branch-point-basebackups.ts';
 import { ChangedRanges } from '../changed-ranges.ts';
 import { Indexed } from '../../timeline/indexed-timeline.ts';
@@ -65,7 +65,8 @@ export function readMethods({ timelines, log, repairing }: MethodContext) {
     async chooseBase(request: BaseRequest, { signal }: RpcContext): Promise<RpcReply> {
       const timeline = timelines.get(request.timelineId);
       await timeline.waitLsn(request.lsn, LSN_WAIT_MS, signal);
-      const { changed, ...result } = await repairing(() => chooseBase(timeline, request, changedRanges));
+      const { changed, ...choice } = await repairing(() => chooseBase(timeline, request, changedRanges));
+      const result = { ...choice, openXid: await openXidAt(timeline, choice.point) };
       return { result, attachment: Buffer.from(changed.buffer, changed.byteOffset, changed.byteLength) };
     },
 

@@ -1,8 +1,9 @@
 /*
- * Recognizes page writes that change only hints. A hint is a cached result that Postgres can compute again. Postgres
- * writes no WAL for a hint, and does not guarantee that the hint reaches the disk (MarkBufferDirtyHint).
+ * Recognizes page writes that change only hints, and removes recent hints from a page. A hint is a cached result that
+ * Postgres can compute again. Postgres writes no WAL for a hint, and does not guarantee that the hint reaches the disk
+ * (MarkBufferDirtyHint).
  *
- * The function copies the stored page, adds the hints of the written page, and compares all bytes. So a change that is
+ * `hints_only` copies the stored page, adds the hints of the written page, and compares all bytes. So a change that is
  * not in this table is a real change, whether or not the page LSN has changed:
  *
  *   heap            HEAP_XMIN_COMMITTED or HEAP_XMIN_INVALID, on a tuple that had neither (both mean frozen)
@@ -21,8 +22,8 @@
  */
 #include <string.h>
 
-#include "../format.h"
-#include "../server.h"
+#include "format.h"
+#include "server.h"
 #include "hints.h"
 
 static unsigned read16(const uint8_t *page, unsigned offset) { return page[offset] | (unsigned)page[offset + 1] << 8; }
@@ -89,23 +90,85 @@ static void add_index_hints(uint8_t *page, const uint8_t *written)
 	write16(page, INDEX_FLAGS, read16(page, INDEX_FLAGS) | (read16(written, INDEX_FLAGS) & flag));
 }
 
+static bool has_known_layout(const uint8_t *page)
+{
+	unsigned lower = read16(page, PD_LOWER), upper = read16(page, PD_UPPER), special = read16(page, PD_SPECIAL);
+	return read16(page, PD_VERSION) == PAGE_VERSION && lower <= upper && upper <= special &&
+	       (special == PAGE_SIZE_BYTES || special == INDEX_SPECIAL);
+}
+
 bool hints_only(const uint8_t *stored, const uint8_t *written, uint32_t fork)
 {
 	/* Compare the page LSNs first, because almost every real change sets a new one. */
 	if (memcmp(stored, written, PD_CHECKSUM) != 0)
 		return false;
-	unsigned lower = read16(stored, PD_LOWER), upper = read16(stored, PD_UPPER), special = read16(stored, PD_SPECIAL);
-	bool is_known = fork == 0 && read16(stored, PD_VERSION) == PAGE_VERSION && lower <= upper && upper <= special &&
-	                (special == PAGE_SIZE_BYTES || special == INDEX_SPECIAL);
-	if (!is_known)
+	if (fork != 0 || !has_known_layout(stored))
 		return memcmp(stored, written, PAGE_SIZE_BYTES) == 0;
 
 	uint8_t page[PAGE_SIZE_BYTES];
 	memcpy(page, stored, sizeof page);
 	write16(page, PD_CHECKSUM, read16(written, PD_CHECKSUM));
-	if (special == PAGE_SIZE_BYTES)
+	if (read16(stored, PD_SPECIAL) == PAGE_SIZE_BYTES)
 		add_heap_hints(page, written);
 	else
 		add_index_hints(page, written);
 	return memcmp(page, written, sizeof page) == 0;
+}
+
+/* --- removing hints --- */
+
+static bool is_since(const uint8_t *field, uint32_t open_xid)
+{
+	uint32_t xid;
+	memcpy(&xid, field, sizeof xid);
+	return xid >= FirstNormalTransactionId && (int32_t)(xid - open_xid) >= 0;
+}
+
+/*
+ * VACUUM sets PD_ALL_VISIBLE without changing the page LSN. The flag cannot be removed, because the visibility map may
+ * rely on it. The members of a multixact are unknown here.
+ */
+static bool remove_heap_hints(uint8_t *page, uint32_t open_xid)
+{
+	unsigned lower = read16(page, PD_LOWER), upper = read16(page, PD_UPPER);
+	bool is_all_visible = (read16(page, PD_FLAGS) & PD_ALL_VISIBLE) != 0;
+	for (unsigned item = PAGE_HEADER_BYTES; item + 4 <= lower; item += 4) {
+		unsigned tuple = item_offset(page, item);
+		if (item_state(page, item) != LP_NORMAL)
+			continue;
+		if (tuple < upper || tuple + TUPLE_HEADER_BYTES > PAGE_SIZE_BYTES)
+			return false;
+		unsigned infomask = read16(page, tuple + T_INFOMASK), recent = 0;
+		bool is_multi = (infomask & HEAP_XMAX_IS_MULTI) != 0;
+		if ((infomask & XMIN_HINTS) != XMIN_HINTS && is_since(page + tuple + T_XMIN, open_xid))
+			recent |= XMIN_HINTS;
+		if (is_multi || is_since(page + tuple + T_XMAX, open_xid))
+			recent |= XMAX_HINTS;
+		if ((recent != 0 && is_all_visible) || (is_multi && (infomask & XMAX_HINTS) != 0))
+			return false;
+		if ((infomask & recent) != 0)
+			write16(page, tuple + T_INFOMASK, infomask & ~recent);
+	}
+	return true;
+}
+
+/* A dead index entry does not say when it died, so all are revived. */
+static void remove_btree_hints(uint8_t *page)
+{
+	unsigned lower = garbage_flag(page) == 0 ? 0 : read16(page, PD_LOWER);
+	for (unsigned item = PAGE_HEADER_BYTES; item + 4 <= lower; item += 4)
+		if (item_state(page, item) == LP_DEAD)
+			page[item + 2] &= (uint8_t)~1u;
+}
+
+bool hints_remove_since(uint8_t *page, uint32_t open_xid)
+{
+	if (!has_known_layout(page))
+		return false;
+	if (read16(page, PD_SPECIAL) == PAGE_SIZE_BYTES)
+		return remove_heap_hints(page, open_xid);
+	if (read16(page, INDEX_PAGE_ID) > MAX_BT_CYCLE_ID)
+		return false;
+	remove_btree_hints(page);
+	return true;
 }

@@ -1,4 +1,4 @@
-/* Recognizes page writes that change only hint bits, which Postgres can compute again (hints.c). */
+/* Recognizes and removes hints, such as hint bits, which Postgres can compute again (hints.c). */
 #ifndef STRATA_SHIM_HINTS_H
 #define STRATA_SHIM_HINTS_H
 
@@ -11,5 +11,10 @@
  * number, 0 for the main fork.
  */
 bool hints_only(const uint8_t *stored, const uint8_t *written, uint32_t fork);
+/*
+ * Removes each hint of a main fork's page that may depend on the end of `open_xid` or a later transaction. Returns
+ * false if the page may still have such a hint.
+ */
+bool hints_remove_since(uint8_t *page, uint32_t open_xid);
 
 #endif
