@@ -2,12 +2,12 @@
 import { execFile } from 'node:child_process';
 import { hash } from 'node:crypto';
 import { chmodSync, existsSync, globSync, mkdtempSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs';
-import { availableParallelism, constants, setPriority } from 'node:os';
+import { constants, setPriority } from 'node:os';
 import { basename, join } from 'node:path';
 import { run } from 'node:test';
 import type { TestEvent } from 'node:test/reporters';
 import { promisify } from 'node:util';
-import { allDone, forEachLimited } from '../../src/base/concurrency/all-done.ts';
+import { allDone } from '../../src/base/concurrency/all-done.ts';
 import { buildNativeLibrary } from '../../src/base/native-library.ts';
 import { provideInstallation } from '../../src/compute/process/installation.ts';
 import { SHIM_SOURCES } from '../../src/compute/shim/build.ts';
@@ -19,13 +19,10 @@ import { readDurations } from './durations.ts';
 import type { Job } from './plan.ts';
 import { Report } from './report.ts';
 import { Sanitizers } from './sanitizers/sanitizers.ts';
+import { schedule } from './scheduler.ts';
 import { scratchParent } from './scratch.ts';
 import { tierOf } from './tiers.ts';
 
-/**
- * Number of files that run at once. It exceeds the number of CPUs, because most files spend part of their time waiting.
- */
-const CONCURRENCY = Number(process.env['STRATA_TEST_CONCURRENCY'] ?? Math.min(availableParallelism() + 2, 8));
 const TEST_TIMEOUT_MS = 600_000;
 const SLOW_TEST_TIMEOUT_MS = 3_600_000;
 /** Each build deletes this file with `dist/`. */
@@ -58,7 +55,7 @@ export async function runJobs(jobs: readonly Job[], options: RunOptions): Promis
   // Run all tests at low priority. `strata scrub` lowers its own priority, and would otherwise get almost no CPU.
   setPriority(constants.priority.PRIORITY_LOW);
   const runFile = (job: Job) => report.follow(job, fileEvents(job, env, sanitizers));
-  await forEachLimited([...together, ...batches], CONCURRENCY, runFile);
+  await schedule([...together, ...batches], scratch, runFile);
   for (const job of alone) await runFile(job);
   report.printSummary();
   return report;
