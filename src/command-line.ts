@@ -7,7 +7,6 @@ import type { CliContext } from './cli/client/context.ts';
 import { isLocal } from './cli/client/platform.ts';
 import { catchSignals } from './cli/client/progress.ts';
 import { runCli } from './cli/program.ts';
-import { runPlatform } from './platform/main.ts';
 import { WalError } from './postgres/wal/error.ts';
 
 const remoteStorage = () => import('./cli/client/remote-storage.ts');
@@ -18,7 +17,7 @@ export function runCommandLine(args: readonly string[], context?: CliContext): P
   return runCli(args, {
     version,
     context,
-    start: (options) => runPlatform(options, version),
+    start: async (options) => (await import('./platform/main.ts')).runPlatform(options, version),
     pullBackup: async (api, request) => (await import('./cluster/backups/backup-pull.ts')).pullBackup(api, request),
     recovery: {
       recover: async (request) => (await import('./recovery/recover.ts')).recoverDirectory(request),

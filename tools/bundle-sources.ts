@@ -12,6 +12,11 @@ import { build, type BuildOptions, type Metafile, type Plugin } from 'esbuild';
 export const SOURCE = resolve(import.meta.dirname, '../src');
 /** Matches the name of a script that a module locates relative to its own path. */
 export const SCRIPT_NAME = /(?<=\(import\.meta\.dirname, '|new URL\(')([\w-]+)\.ts(?=')/g;
+/**
+ * Matches the imports by which src/main.ts starts a service in a process of its own. Such a service gets its own bundle.
+ * A shared bundle is split at every dynamic import, so the service would load dozens of small files.
+ */
+const SERVICE = /^\.\/(safekeeper|pageserver|proxy)\/main\.ts$/;
 /** Defines `require`, which bundled CommonJS libraries need. */
 const REQUIRE =
   "import { createRequire as createRequireHere } from 'node:module'; " +
@@ -30,6 +35,11 @@ export async function bundleSources(entry: string, target: string, options: Buil
   const places: Plugin = {
     name: 'places',
     setup(builder) {
+      builder.onResolve({ filter: SERVICE }, ({ path, importer }) => {
+        if (importer !== join(SOURCE, 'main.ts')) return undefined;
+        scripts.add(join(SOURCE, path));
+        return { path: path.replace(/ts$/, 'js'), external: true };
+      });
       builder.onLoad({ filter: /\.ts$/ }, ({ path }) => {
         const directory = dirname(path);
         directories.add(directory);

@@ -5,6 +5,8 @@
 import { globSync } from 'node:fs';
 import { resolve } from 'node:path';
 
-for (const file of globSync(resolve(import.meta.dirname, '../dist/*.js'))) {
-  if (!file.endsWith('/main.js')) await import(file); // Skip main.js, because importing it would run the CLI.
+const DIST = resolve(import.meta.dirname, '../dist');
+
+for (const file of globSync([`${DIST}/*.js`, `${DIST}/{safekeeper,pageserver,proxy}/*.js`])) {
+  if (file !== `${DIST}/main.js`) await import(file); // Skip main.js, because importing it would run the CLI.
 }

@@ -9,7 +9,6 @@
  *
  * Invariant: the result is never weaker than PGSSLMODE.
  */
-import { createHash, randomUUID } from 'node:crypto';
 import { existsSync, mkdirSync, mkdtempSync, renameSync, writeFileSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { dirname, join, resolve } from 'node:path';
@@ -60,6 +59,8 @@ async function defaultRoots(): Promise<string> {
 }
 
 function certificateFile(environment: NodeJS.ProcessEnv, pem: string): string {
+  // Most commands load this module, and few need node:crypto, which is slow to load.
+  const { createHash, randomUUID } = process.getBuiltinModule('node:crypto');
   // The name follows the content, so a string keeps working after a login to another platform.
   const name = `${createHash('sha256').update(pem).digest('hex').slice(0, 12)}.pem`;
   try {

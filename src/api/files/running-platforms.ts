@@ -5,7 +5,6 @@
  * removed when it stops. A killed platform's file stays until its next start, so readers must check the data directory
  * to see whether the platform runs.
  */
-import { createHash } from 'node:crypto';
 import { existsSync, mkdirSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { stateDirectory } from '../../base/disk/state-directory.ts';
@@ -17,6 +16,8 @@ export function noteRunningPlatform(dataDirectory: string, environment: NodeJS.P
   for (const path of noteFiles(directory)) {
     if (!existsSync(readNote(path) ?? '')) rmSync(path, { force: true });
   }
+  // Every command loads this module, and few need node:crypto, which is slow to load.
+  const { createHash } = process.getBuiltinModule('node:crypto');
   const note = join(directory, createHash('sha256').update(dataDirectory).digest('hex').slice(0, 12));
   writeFileSync(note, `${dataDirectory}\n`, { mode: 0o600 });
   return () => rmSync(note, { force: true });

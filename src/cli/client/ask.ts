@@ -1,5 +1,4 @@
 /** Interactive confirmation prompts. */
-import { createInterface } from 'node:readline/promises';
 import { CliError } from '../../base/cli-error.ts';
 
 /** Asks the user a question. Undefined if there is no terminal. */
@@ -9,6 +8,7 @@ export type Ask = ((question: string) => Promise<string>) | undefined;
 export function terminalAsk(): Ask {
   if (!process.stdin.isTTY || !process.stderr.isTTY) return undefined;
   return async (question) => {
+    const { createInterface } = await import('node:readline/promises');
     const terminal = createInterface({ input: process.stdin, output: process.stderr });
     // Ctrl-C and Ctrl-D count as an empty answer.
     const closed = new Promise<string>((resolve) => terminal.once('close', () => resolve('\n')));
