@@ -12,6 +12,7 @@ const USAGE = `Usage: npm test -- [OPTION]... [AREA]...
 Runs the quick suite, or all test files whose path contains an AREA.
 
   --all              run the whole default suite
+  --rest             run the default suite without the tests of the quick suite
   --slow             run the slow tests instead, and the tests of computes on the other Postgres versions
   --tier TIER        run all files of this tier (${TIERS.join(', ')}); can be repeated
   --sanitize         build the shim with AddressSanitizer and UBSan, and fail if they report an error
@@ -23,6 +24,7 @@ Runs the quick suite, or all test files whose path contains an AREA.
 const OPTIONS = {
   help: { type: 'boolean', short: 'h' },
   all: { type: 'boolean' },
+  rest: { type: 'boolean' },
   slow: { type: 'boolean' },
   tier: { type: 'string', multiple: true },
   sanitize: { type: 'boolean' },

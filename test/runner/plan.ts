@@ -2,7 +2,7 @@
 import { readFileSync } from 'node:fs';
 import { DEFAULT_PG_VERSION } from '../../src/compute/process/installation.ts';
 import { PG_VERSIONS } from '../../src/postgres/version.ts';
-import { quickJobs } from './quick-suite.ts';
+import { quickJobs, remainingJobs } from './quick-suite.ts';
 import { allFiles, filterFiles } from './tiers.ts';
 
 /** A test file that runs in one process. */
@@ -12,6 +12,8 @@ export interface Job {
   readonly major?: number;
   /** If present, only the tests whose name contains this text run. */
   readonly only?: string | undefined;
+  /** If present, the tests whose name contains this text are omitted. */
+  readonly except?: string | undefined;
   /** If true, only the slow tests of the file run (extent.ts). */
   readonly isSlow?: boolean;
   /** The unit test files that `file` loads, if it is a batch (batch.ts). */
@@ -22,6 +24,7 @@ export interface Request {
   readonly areas: readonly string[];
   readonly tier?: readonly string[];
   readonly all?: boolean;
+  readonly rest?: boolean;
   readonly slow?: boolean;
 }
 
@@ -38,7 +41,7 @@ const ON_EVERY_MAJOR = new RegExp(
   ].join('|')})`,
 );
 
-export function planRun({ areas, tier: tiers = [], all, slow }: Request): Job[] {
+export function planRun({ areas, tier: tiers = [], all, rest, slow }: Request): Job[] {
   const files = filterFiles(allFiles(), tiers, areas);
   if (slow) {
     const majors = PG_VERSIONS.filter((major) => major !== DEFAULT_PG_VERSION);
@@ -47,11 +50,22 @@ export function planRun({ areas, tier: tiers = [], all, slow }: Request): Job[] 
       ...files.filter((file) => ON_EVERY_MAJOR.test(file)).flatMap((file) => majors.map((major) => ({ file, major }))),
     ];
   }
-  return all || tiers.length > 0 || areas.length > 0 ? files.map((file) => ({ file })) : quickJobs(files);
+  if (areas.length > 0) return files.map((file) => ({ file }));
+  if (!all && !rest && tiers.length === 0) return quickJobs(files);
+  // Loading a file costs about a second, even if all its tests are then skipped.
+  const needed = files.filter((file) => !hasOnlySlowTests(readFileSync(file, 'utf8')));
+  return rest ? remainingJobs(needed) : needed.map((file) => ({ file }));
 }
 
 export function nameOf({ file, major }: Job): string {
   return major === undefined ? file : `${file} on Postgres ${major}`;
+}
+
+/** False in any doubt: each top-level statement must be a declaration, a hook, or a test or suite with `slow()`. */
+export function hasOnlySlowTests(source: string): boolean {
+  const harmless = /^(import|const|let|type|interface|class|function|async function|export) |^(before|after)(Each)?\(/;
+  const others = source.split(/^(?=\w)/m).filter((text) => /^\w/.test(text) && !harmless.test(text));
+  return others.length > 0 && others.every((text) => /^(void )?(test|describe)\(((?!=>)[^])*,\s+slow\(/.test(text));
 }
 
 function hasSlowTests(file: string): boolean {

@@ -24,9 +24,27 @@ const HEADLINES: Readonly<Record<string, string>> = {
   'library/shared-platform': 'a test database on a shared platform',
 };
 
+/** The files whose other tests do not depend on their headline test. The remaining headline tests run twice in CI. */
+const INDEPENDENT = [
+  ...['platform/tour', 'branches/recipes', 'branches/rehearse', 'follow/guides', 'compute/read-replicas'],
+  ...['storage/survival', 'data/dumps'],
+];
+
 export function quickJobs(files: readonly string[]): Job[] {
   return [
     ...files.filter((file) => tierOf(file) === 'unit').map((file) => ({ file })),
-    ...Object.entries(HEADLINES).map(([name, only]) => ({ file: `test/end-to-end/${name}.test.ts`, only })),
+    ...Object.entries(HEADLINES).map(([name, only]) => ({ file: pathOf(name), only })),
   ];
+}
+
+/** Returns the jobs that complete the default suite after the quick suite. */
+export function remainingJobs(files: readonly string[]): Job[] {
+  const done = new Map(INDEPENDENT.map((name) => [pathOf(name), HEADLINES[name]]));
+  return files
+    .filter((file) => tierOf(file) !== 'unit' && done.get(file) !== '')
+    .map((file) => ({ file, except: done.get(file) }));
+}
+
+function pathOf(name: string): string {
+  return `test/end-to-end/${name}.test.ts`;
 }

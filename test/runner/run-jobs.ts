@@ -126,7 +126,8 @@ async function* fileEvents(job: Job, shared: NodeJS.ProcessEnv, sanitizers?: San
     ...(job.isSlow && { STRATA_TEST_SLOW: '1' }),
   };
   const reports = sanitizers?.watch();
-  yield* run({ files: [job.file], execArgv, env, only: job.isSlow, testNamePatterns: job.only || undefined });
+  const selection = { only: job.isSlow, testNamePatterns: job.only || undefined, testSkipPatterns: job.except };
+  yield* run({ files: [job.file], execArgv, env, ...selection });
   for (const text of reports?.() ?? []) yield failureEvent('a sanitizer has found an error while this file ran', text);
 }
 
