@@ -1,7 +1,7 @@
 /** Tests that after random changes of rows and schema, a refreshed masked copy has the same dump as a new one. */
 import assert from 'node:assert/strict';
 import { after, before, test } from 'node:test';
-import { rounds, scaled } from '../../test/extent.ts';
+import { rounds, slow } from '../../test/extent.ts';
 import type { MaskRule } from '../api/masks/rules.ts';
 import { rulesOf, Servers, type ShortRules } from '../../test/harness/masks/masked-copies.ts';
 
@@ -123,7 +123,7 @@ const servers = new Servers();
 before(() => servers.start());
 after(() => servers.stop());
 
-test(`after random changes, a refreshed masked copy equals a new one (seed ${SEED})`, scaled(), async (t) => {
+test(`after random changes, a refreshed masked copy equals a new one (seed ${SEED})`, slow(), async (t) => {
   let state = SEED;
   const below = (count: number): number =>
     (((state = (Math.imul(state, 1_664_525) + 1_013_904_223) >>> 0) / 2 ** 32) * count) | 0;
@@ -158,7 +158,7 @@ test(`after random changes, a refreshed masked copy equals a new one (seed ${SEE
   };
   await copy.fill(await rules());
   let number = 0;
-  for (let round = 0; round < rounds(2, 30); round++) {
+  for (let round = 0; round < rounds(0, 30); round++) {
     const applied: string[] = [];
     for (const schema of SCHEMAS) {
       for (let step = 0; step < 8; step++) {

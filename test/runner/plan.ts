@@ -50,10 +50,9 @@ export function planRun({ areas, tier: tiers = [], all, rest, slow }: Request): 
       ...files.filter((file) => ON_EVERY_MAJOR.test(file)).flatMap((file) => majors.map((major) => ({ file, major }))),
     ];
   }
-  if (areas.length > 0) return files.map((file) => ({ file }));
-  if (!all && !rest && tiers.length === 0) return quickJobs(files);
+  if (!all && !rest && tiers.length === 0 && areas.length === 0) return quickJobs(files);
   // Loading a file costs about a second, even if all its tests are then skipped.
-  const needed = files.filter((file) => !hasOnlySlowTests(readFileSync(file, 'utf8')));
+  const needed = areas.length > 0 ? files : files.filter((file) => !hasOnlySlowTests(readFileSync(file, 'utf8')));
   return rest ? remainingJobs(needed) : needed.map((file) => ({ file }));
 }
 

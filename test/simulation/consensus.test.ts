@@ -23,10 +23,11 @@ const BUGS_OF_REMOVAL: readonly Bug[] = ['remove-unsaved', 'begin-past-commit', 
  */
 const FIRST_SEED: Partial<Record<Bug, number>> = {
   'count-old-term-acks': 730,
-  'vote-before-caught-up': 1_480,
+  'vote-before-caught-up': 1_770,
   'accept-older-configuration': 140,
   'settle-unconfirmed': 5_980,
   'give-without-renewing': 1_681,
+  'remove-unsaved': 210,
   'prune-at-commit': 480,
   'forget-lease-at-restart': 190,
 };

@@ -6,7 +6,7 @@ import { explore, SMALL_BOUNDS } from './explore.ts';
 import type { Bounds, ExploredBug } from './explored-world.ts';
 import { Violation } from './invariants.ts';
 
-test('invariants hold in all states of 2 proposers and 3 acceptors, with 2 terms and 1 entry', (context) => {
+test('invariants hold in all states of 2 proposers and 3 acceptors, with 2 terms and 1 entry', slow(), (context) => {
   const { states, steps, depth, isComplete } = explore(SMALL_BOUNDS);
   context.diagnostic(`${states} states by ${steps} steps, up to ${depth} deep`);
   assert(isComplete);

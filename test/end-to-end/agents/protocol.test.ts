@@ -7,7 +7,7 @@ import type { AddressInfo } from 'node:net';
 import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import { promisify } from 'node:util';
-import { slow } from '../../extent.ts';
+import { slow, slowIf } from '../../extent.ts';
 import { isAlive, waitUntil } from '../../harness/platform.ts';
 import { cli, send } from '../platform/deployment.ts';
 import { Agent, createKey, startTeam, type Team } from './agent.ts';
@@ -66,7 +66,8 @@ test('the scenarios of the official MCP conformance suite pass', slow(), async (
 
 for (const transport of ['stdio', 'http'] as const) {
   for (const era of ['legacy', 'modern'] as const) {
-    test(`over ${transport}, a ${era} client lists the tools, and cancels a statement`, async () => {
+    const options = slowIf((transport === 'stdio') === (era === 'modern'));
+    test(`over ${transport}, a ${era} client lists the tools, and cancels a statement`, options, async () => {
       await using agent = await Agent.over(transport, team, era);
       assert.equal(agent.client.getProtocolEra(), era);
       assert.match(agent.client.getInstructions()!, /create_branch/);

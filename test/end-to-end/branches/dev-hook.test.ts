@@ -5,6 +5,7 @@ import { join } from 'node:path';
 import { after, before, describe, test } from 'node:test';
 import { parse } from 'yaml';
 import { noGit } from '../../clients/programs.ts';
+import { slow } from '../../extent.ts';
 import { executable } from '../../harness/cli.ts';
 import { type Developer, logIn } from '../../harness/developer.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
@@ -85,7 +86,7 @@ describe('the git hook of strata dev', { skip: noGit }, () => {
     assert.equal((await eva.git('checkout', '--quiet', 'main')).stderr, '');
   });
 
-  test("it survives husky's installation, and runs in a worktree in which husky is not installed", async () => {
+  test("it survives husky's installation, and runs in a worktree in which husky is not installed", slow(), async () => {
     using ina = await logIn(platform, 'ina');
     /** Has the effect of husky 9. */
     const installHusky = async (): Promise<void> => {
@@ -114,26 +115,33 @@ describe('the git hook of strata dev', { skip: noGit }, () => {
     assert.equal(ina.read('.husky/post-checkout'), 'true\n');
   });
 
-  test("it survives lefthook's installation, and a hook that copies the env file to a new worktree", async () => {
-    using lea = await logIn(platform, 'lea');
-    lea.write('lefthook.yml', 'post-checkout:\n  commands:\n    copy:\n      run: cp ../*/.env .\n');
-    await lea.commit();
-    const own = '# mine\ncolors: false\n';
-    lea.write('lefthook-local.yml', own);
-    lea.write('.env', 'OTHER=1\n');
-    await lea.strata('dev', '--install-hook');
-    // This is the start of the hook that lefthook 2 generates.
-    const { rc } = parse(lea.read('lefthook-local.yml')) as { rc: string };
-    lea.write(HOOK, `#!/bin/sh\n[ -f ${rc} ] && . ${rc}\ncall_lefthook() { cp "../my shop/.env" .; }\ncall_lefthook\n`);
-    await lea.git('worktree', 'add', '../second', '-b', 'second');
-    await pointsTo(lea, 'dev/lea/second', '../second/.env');
+  test(
+    "it survives lefthook's installation, and a hook that copies the env file to a new worktree",
+    slow(),
+    async () => {
+      using lea = await logIn(platform, 'lea');
+      lea.write('lefthook.yml', 'post-checkout:\n  commands:\n    copy:\n      run: cp ../*/.env .\n');
+      await lea.commit();
+      const own = '# mine\ncolors: false\n';
+      lea.write('lefthook-local.yml', own);
+      lea.write('.env', 'OTHER=1\n');
+      await lea.strata('dev', '--install-hook');
+      // This is the start of the hook that lefthook 2 generates.
+      const { rc } = parse(lea.read('lefthook-local.yml')) as { rc: string };
+      lea.write(
+        HOOK,
+        `#!/bin/sh\n[ -f ${rc} ] && . ${rc}\ncall_lefthook() { cp "../my shop/.env" .; }\ncall_lefthook\n`,
+      );
+      await lea.git('worktree', 'add', '../second', '-b', 'second');
+      await pointsTo(lea, 'dev/lea/second', '../second/.env');
 
-    lea.write('lefthook.yml', `rc: ./rc\n${lea.read('lefthook.yml')}`);
-    await lea.strata('dev');
-    assert.match(lea.read('lefthook-local.yml'), /false\npost-checkout:[^]*strata-post-checkout.* \{1\} \{2\} \{3\}/);
-    await lea.strata('dev', '--remove-hook');
-    assert.equal(lea.read('lefthook-local.yml'), own);
-  });
+      lea.write('lefthook.yml', `rc: ./rc\n${lea.read('lefthook.yml')}`);
+      await lea.strata('dev');
+      assert.match(lea.read('lefthook-local.yml'), /false\npost-checkout:[^]*strata-post-checkout.* \{1\} \{2\} \{3\}/);
+      await lea.strata('dev', '--remove-hook');
+      assert.equal(lea.read('lefthook-local.yml'), own);
+    },
+  );
 
   test('it is restored after a program has replaced it, and is refused where that is impossible', async () => {
     using max = await logIn(platform, 'max');

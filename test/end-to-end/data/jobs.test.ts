@@ -168,7 +168,8 @@ test('an import that a command runs shows its progress, and cancelling it remove
 });
 
 for (const target of ['a new project', 'an existing branch']) {
-  test(`an import into ${target} can be seen and cancelled while it inspects its source`, async () => {
+  const options = slowIf(target === 'a new project');
+  test(`an import into ${target} can be seen and cancelled while it inspects its source`, options, async () => {
     await using stage = await createStage(`inspecting-${target.split(' ')[1]}`);
     await using silent = createServer((socket) => socket.on('error', () => {}).resume());
     await once(silent.listen(0, '127.0.0.1'), 'listening');

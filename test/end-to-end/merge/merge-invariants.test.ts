@@ -7,12 +7,12 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { after, before, test } from 'node:test';
 import { Dice } from '../../../src/merge/testing/random-schemas.test-data.ts';
-import { isSlowRun, rounds, scaled } from '../../extent.ts';
+import { rounds, slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 import { MergedBranches } from './merged-branches.ts';
 
 const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
-const MERGES = isSlowRun ? 10 : 3;
+const MERGES = 10;
 
 const SHOP = `CREATE TABLE stock (item int PRIMARY KEY, n int); INSERT INTO stock VALUES (0, 100), (1, 100), (2, 100);
   CREATE TABLE orders (token text PRIMARY KEY, item int REFERENCES stock, net int);
@@ -150,8 +150,8 @@ test("after restores of both sides, a merge applies a branch's own changes, whic
   assert.deepEqual(await changedTables(), ['accounts']);
 });
 
-test(`a merge keeps the invariants and rows of an application (seeds from ${SEED})`, scaled(), async (t) => {
-  for (let seed = SEED; seed < SEED + rounds(1, 10); seed++) {
+test(`a merge keeps the invariants and rows of an application (seeds from ${SEED})`, slow(), async (t) => {
+  for (let seed = SEED; seed < SEED + rounds(0, 10); seed++) {
     const round = new Round(seed);
     await round.run();
     t.diagnostic(`seed ${seed}: ${round.mergedCount} of ${MERGES} merges succeeded`);

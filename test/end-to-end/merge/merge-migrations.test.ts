@@ -176,7 +176,8 @@ async function inBatches(
 }
 
 test('merging the migrations of real tools needs no superuser and reads only changed pages', scaled(), async () => {
-  const migrations = isSlowRun ? TOOL_MIGRATIONS : CONVERSIONS;
+  const sample = Object.fromEntries(Object.entries(CONVERSIONS).filter((_, at) => at % 6 === 0));
+  const migrations = isSlowRun ? TOOL_MIGRATIONS : sample;
   const runAll = async (branch: string, sqlOf: (migration: ToolMigration, schema: string) => string): Promise<void> => {
     const client = await platform.connect(await branches.uri(branch));
     const all = Object.values(migrations).map((each, at) => `SET search_path = s${at}; ${sqlOf(each, `s${at}`)}`);

@@ -3,7 +3,7 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { test } from 'node:test';
 import * as fc from 'fast-check';
-import { rounds, scaled } from '../../extent.ts';
+import { rounds, slow } from '../../extent.ts';
 import { MergedBranches } from './merged-branches.ts';
 import { startShop } from './shop.ts';
 
@@ -11,7 +11,7 @@ const { platform } = await startShop();
 
 const RUNS = {
   seed: Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31)),
-  numRuns: rounds(1, 6),
+  numRuns: rounds(0, 6),
 };
 
 /**
@@ -30,7 +30,7 @@ const STATEMENTS = [...CHANGES, 'VACUUM shared', 'VACUUM FULL shared'];
 
 test(
   `repeated merges preserve random changes that each side makes to its own rows (seed ${RUNS.seed})`,
-  scaled(),
+  slow(),
   async () => {
     const branches = await MergedBranches.of(platform);
     const some = fc.array(fc.tuple(fc.constantFrom(...STATEMENTS), fc.nat(99), fc.nat(1)), { maxLength: 8 });

@@ -9,7 +9,7 @@ import { after, before, test } from 'node:test';
 import { promisify } from 'node:util';
 import * as fc from 'fast-check';
 import { noPsql } from '../../clients/programs.ts';
-import { rounds, scaled } from '../../extent.ts';
+import { rounds, slow } from '../../extent.ts';
 import { TestPlatform } from '../../harness/platform.ts';
 
 interface Table {
@@ -252,7 +252,7 @@ test('diff rejects invalid arguments with a hint', async () => {
 
 const RUNS = {
   seed: Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31)),
-  numRuns: rounds(1, 3),
+  numRuns: rounds(0, 3),
 };
 
 /**
@@ -276,7 +276,7 @@ const STATEMENTS = [
   'TRUNCATE keyless',
 ];
 
-test(`diff agrees with a full comparison on random histories (seed ${RUNS.seed})`, scaled(), async () => {
+test(`diff agrees with a full comparison on random histories (seed ${RUNS.seed})`, slow(), async () => {
   const statement = fc
     .record({ kind: fc.constantFrom(...STATEMENTS), n: fc.nat(49) })
     .map(({ kind, n }) => kind.replaceAll('$', String(n)));

@@ -4,7 +4,7 @@ import { after, before, describe, test } from 'node:test';
 import type { Browser, Page } from 'playwright-core';
 import { packageVersion } from '../../../src/base/process/package-version.ts';
 import { noChromium } from '../../clients/programs.ts';
-import { scaled, slow } from '../../extent.ts';
+import { isSlowRun, scaled, slow } from '../../extent.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 import { assertReadable, launchBrowser, openPage, runInEditor, visitPage } from './console-browser.ts';
 
@@ -440,12 +440,14 @@ describe('the web console shows and changes projects, branches and data', { skip
     await page.getByRole('columnheader', { name: '<b>bold</b>' }).waitFor();
   });
 
-  test('every page is accessible in light and dark mode, and fits a narrow window', async () => {
+  test('every page opens, is accessible in light and dark mode, and fits a narrow window', scaled(), async () => {
+    await goTo('SQL');
     const names = await page.getByRole('navigation').getByRole('link').allTextContents();
     assert(names.length > 8, names.join(', '));
     for (const name of names) {
       await goTo(name);
-      await assertReadable(page, name);
+      await page.getByRole('heading', { level: 1 }).waitFor();
+      if (isSlowRun) await assertReadable(page, name);
     }
     assert.deepEqual(problems, []);
   });

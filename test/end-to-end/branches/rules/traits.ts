@@ -7,7 +7,7 @@ import type { Branch } from '../../../../src/api/v2/branches.ts';
 import { allows, branchParams } from '../../../../src/api/v2/client-helpers.ts';
 import { errorTable } from '../../../../src/base/errors.ts';
 import { noChromium } from '../../../clients/programs.ts';
-import { isSlowRun } from '../../../extent.ts';
+import { isSlowRun, slow } from '../../../extent.ts';
 import { FollowedSource } from '../../../harness/follow/followed-source.ts';
 import { TestPlatform } from '../../../harness/platform.ts';
 import { Agent } from '../../agents/agent.ts';
@@ -22,6 +22,8 @@ const FILES = {
   ...{ default: 'created', protected: 'created', expiring: 'created', masked: 'created' },
   ...{ sharded: 'created', was_sharded: 'created', followed: 'followed', physical: 'followed' },
 } as const satisfies Record<Trait, string>;
+
+const SLOW_TRAITS: readonly Trait[] = ['expiring', 'was_sharded', 'physical'];
 
 /** The operations that are also run where they are allowed. The others change a trait, or need a prepared state. */
 const PERFORMED: readonly BranchOperation[] = [
@@ -48,7 +50,7 @@ export function testTraits(file: (typeof FILES)[Trait]): void {
   });
 
   for (const trait of (Object.keys(FILES) as Trait[]).filter((each) => FILES[each] === file)) {
-    void describe(`a branch with the trait ${trait}`, () => {
+    void describe(`a branch with the trait ${trait}`, { skip: SLOW_TRAITS.includes(trait) && slow().skip }, () => {
       let subject: Subject;
       before(async () => {
         const source = file === 'followed' ? sources.use(await FollowedSource.create()) : undefined;
