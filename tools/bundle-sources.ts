@@ -13,8 +13,8 @@ export const SOURCE = resolve(import.meta.dirname, '../src');
 /** Matches the name of a script that a module locates relative to its own path. */
 export const SCRIPT_NAME = /(?<=\(import\.meta\.dirname, '|new URL\(')([\w-]+)\.ts(?=')/g;
 /**
- * Matches the imports by which src/main.ts starts a service in a process of its own. Such a service gets its own bundle.
- * A shared bundle is split at every dynamic import, so the service would load dozens of small files.
+ * Matches the imports by which src/main.ts starts a service in a process of its own. Such a service gets its own
+ * bundle. A shared bundle is split at every dynamic import, so the service would load dozens of small files.
  */
 const SERVICE = /^\.\/(safekeeper|pageserver|proxy)\/main\.ts$/;
 /** Defines `require`, which bundled CommonJS libraries need. */

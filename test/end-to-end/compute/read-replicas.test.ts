@@ -89,6 +89,8 @@ test('with fall_back_to_primary, clients reach the primary while no replica can 
     (await client.query<{ is: boolean }>('SELECT pg_is_in_recovery() AS is')).rows[0]!.is;
   const pooledUri = (await platform.cli(['connection-string', endpointId, '--pooled'])).stdout.trim();
   await assert.rejects(set('strata.fall_back_to_primary=yes'), /must be on or off, not yes/);
+  // Start the replica first. With the setting, a client would not wait long for it.
+  await platform.psql('SELECT', uri);
   await set('strata.fall_back_to_primary=on');
   assert.equal(await platform.psql('SELECT pg_is_in_recovery()', uri), 't');
   await platform.cli(['endpoints', 'suspend', endpointId]);
