@@ -97,11 +97,12 @@ export class Lenders {
     while (!borrower.isStopping && lender?.canWriteFor(base) === true) {
       if (missedBytes() - startBytes >= DEMAND_BYTES) {
         await lender.writeFor(base);
-        return log.info('the lender has written its dirty buffers');
+        break;
       }
       const pauseMs = Math.min(POLL_MS.min + (performance.now() - startMs) / 50, POLL_MS.max);
       await sleep(pauseMs, undefined, { ref: false });
     }
+    if (!borrower.isStopping) log.info('the lender has no more dirty buffers to write');
   }
 
   /** Resolves to the path of the page map of a lender that is ready for `base`. */

@@ -219,7 +219,7 @@ export class TreePlatform {
   }
 
   async untilLenderHasWritten({ id }: Endpoint): Promise<void> {
-    const isLogged = (line: string): boolean => line.includes(id) && line.includes('has written its dirty buffers');
+    const isLogged = (line: string): boolean => line.includes(id) && line.includes('no more dirty buffers to write');
     const hasWritten = (): boolean =>
       globSync(join(this.platform.dataDir, 'logs', '*.log')).some((path) =>
         readFileSync(path, 'utf8').split('\n').some(isLogged),

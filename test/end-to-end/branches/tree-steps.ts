@@ -343,6 +343,8 @@ export class RandomTree {
     const child: Branch = { id, name, parent, primary: await world.createPrimary(id), contents, isCold: true };
     this.#branches.push(child);
     await world.session(child.primary, () => world.untilBorrowing(child.primary));
+    // Otherwise, the first reads race with the lender's writes.
+    if (this.#random(3) > 0) await world.untilLenderHasWritten(child.primary);
 
     const logged = contents.tables.filter(({ kind }) => kind !== 'unlogged');
     const digestOf = (client: Client): Promise<string> => physicalDigest(client, [...logged, LEDGER]);
