@@ -61,14 +61,14 @@ export class LocalComputeMerger implements ComputeMerger {
   async compareObjects(
     baseEndpointId: string,
     endpointId: string,
-    { database, origin }: SchemaComparison,
+    { database, origin, pages }: SchemaComparison,
   ): Promise<readonly DatabaseObjects[]> {
     const [before, after, common] = await Promise.all([
       this.#compared(baseEndpointId),
       this.#compared(endpointId),
       typeof origin === 'object' ? this.#compared(origin.endpointId) : origin,
     ]);
-    return this.#workers.use((worker) => worker.compareObjects([before, after], common, database));
+    return this.#workers.use((worker) => worker.compareObjects([before, after], common, database, pages));
   }
 
   async mergeRows(

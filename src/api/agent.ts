@@ -29,6 +29,7 @@ import type { PreloadLibrary } from './settings/preload-libraries.ts';
 import type {
   ComparedRange,
   ComparisonReader,
+  LazyPages,
   MergeEnd,
   MergeOutcome,
   RowComparison,
@@ -304,6 +305,8 @@ export interface SchemaComparison {
    * two states is itself an ancestor of the other. Undefined means that they have no common ancestor.
    */
   readonly origin: { readonly endpointId: string } | 'either' | undefined;
+  /** The pages that differ between the two states. Without them, the whole schemas are read. */
+  readonly pages?: LazyPages | undefined;
 }
 
 export interface EndpointMerge extends RowMerge {

@@ -65,6 +65,21 @@ export interface ChangedPages {
   rows(file: string): Promise<ChangedRows>;
 }
 
+/** Like `ChangedPages`, for a reader that may not need them. It can be sent to another process. */
+export interface LazyPages {
+  /** Resolves to undefined if the changed pages are unknown. */
+  readonly files: () => Promise<readonly string[] | undefined>;
+  readonly rows: ChangedPages['rows'];
+}
+
+/** `find` must return the same pages in each call. */
+export function lazyPages(find: () => Promise<ChangedPages | string>): LazyPages {
+  return {
+    files: () => find().then((changed) => (typeof changed === 'string' ? undefined : [...changed.files])),
+    rows: async (file) => ((await find()) as ChangedPages).rows(file),
+  };
+}
+
 export function fileKey(databaseOid: number | string, relfilenode: number | string): string {
   return `${databaseOid}/${relfilenode}`;
 }

@@ -135,7 +135,7 @@ async function tryMerge(
       // A limit on the clients' wait leaves no time for this search.
       const mayAddObjects = merging.outcome.statements.length > 0 && conflicts.length === 0 && merge.isUndo !== true;
       if (mayAddObjects && (isPreview || maxWaitMs === undefined)) {
-        warnings.push(...(await findUnusable(sides.ours, await readOldObjects(committed))));
+        warnings.push(...(await findUnusable(sides.ours, await readOldObjects(committed, sides.ours))));
       }
       void committed.end();
       const script = conflicts.length === 0 ? await merging.script?.(refreshed, warnings) : undefined;

@@ -31,7 +31,7 @@ import { Conflicts } from './core/conflicts.ts';
 import { Conversions } from './rows/altered/conversions.ts';
 import { MERGING, type Retry, runStatements, WAITING } from './rows/altered/run-statements.ts';
 import { findViolations, findViolationsInTables } from './rows/constraints.ts';
-import { counterpartsOf } from './diff/counterparts.ts';
+import { counterpartsOf } from './core/counterparts.ts';
 import { findLargeObjects, type Oids } from './diff/large-objects.ts';
 import { ChangeMerge, type ChangesToMerge } from './rows/merge-changes.ts';
 import { addCounts, type EditedTable, findEditedRows, mergeEditedRows } from './extension-rows.ts';
@@ -60,7 +60,7 @@ import { pairTables } from './diff/table-pairs.ts';
 import { readCells, readTables, type Table } from './core/tables.ts';
 import { asPlatformWith, type MergeRole, type UserPrivileges } from './core/user-privileges.ts';
 import { RepairScript, type RepairSteps } from './repair/repair-script.ts';
-import { findMergeScope, type MergeScope } from './scope/merge-scope.ts';
+import { findMergeScope, type MergeScope } from './merge-scope.ts';
 import { RecordedMigrations } from './rows/altered/recorded-migrations.ts';
 import { doubtDroppedInSource, doubtReplacedInSource, doubtReplacedInTarget } from './rows/altered/replaced-copies.ts';
 import { checkFiredTriggers, notesOnSharedMigration } from './verify/repeated-effects.ts';
@@ -561,9 +561,13 @@ class Merger {
    */
   async #counterpartsReader(): Promise<(() => Promise<Counterparts>) | undefined> {
     if (this.#merge.pick !== undefined || this.#merge.isPreview || !this.#isClean) return undefined;
-    const [theirs, complete] = await Promise.all([readNamed(this.#theirs), this.#scope?.readUnchanged()]);
+    const { isAnyMoved, detached } = this.#partitions;
+    const [inBase, inTheirs, inOurs] = (isAnyMoved || detached.length > 0 ? undefined : this.#renames.unchanged) ?? [];
+    const readBase = async () => this.#scope?.readUnchanged(inBase ?? (await readNamed(this.#base)));
+    const [theirs, complete] = await Promise.all([inTheirs ?? readNamed(this.#theirs), readBase()]);
     return async () => {
-      const found = counterpartsOf(theirs, await readNamed(this.#ours));
+      const isAsRead = inOurs !== undefined && this.#step === NO_STEP && this.#pendingLabels.length === 0;
+      const found = counterpartsOf(theirs, isAsRead ? inOurs : await readNamed(this.#ours));
       return complete?.(found) ?? found;
     };
   }

@@ -7,11 +7,13 @@
 import type { Client } from 'pg';
 import type { MergeWarning } from '../api/row-comparison.ts';
 import { FIRST_NORMAL_OID } from '../postgres/relation.ts';
+import { readCells } from './core/tables.ts';
 
-const OBJECTS = `SELECT c.oid, relnamespace AS namespace, relowner AS owner, relkind::text AS kind
+const OBJECTS = `SELECT c.oid, relnamespace AS namespace, relowner AS owner, relkind::text AS kind,
+      relname AS name
     FROM pg_class c WHERE c.oid >= ${FIRST_NORMAL_OID} AND relkind IN ('r', 'p', 'f', 'v', 'm', 'S')
       AND relpersistence <> 't' AND NOT relispartition
-  UNION ALL SELECT oid, pronamespace, proowner, 'routine' FROM pg_proc
+  UNION ALL SELECT oid, pronamespace, proowner, 'routine', proname FROM pg_proc
     WHERE oid >= ${FIRST_NORMAL_OID} AND prorettype NOT IN ('trigger'::regtype, 'event_trigger'::regtype)`;
 
 /** The role that runs migrations need not use the application's tables. */
@@ -36,14 +38,18 @@ const GRANTS = `SELECT DISTINCT c.oid, relnamespace AS namespace, relname AS nam
       AND privilege IN ${PRIVILEGES} AND (relkind IN ('r', 'p') OR privilege = 'SELECT' OR grantee <> relowner)
       AND grantee NOT IN ${SPECIAL_ROLES} AND NOT ${LACKS_POLICY}`;
 
-const OLD_OBJECTS = `SELECT ARRAY(SELECT oid FROM (${OBJECTS}) o) AS oids, (
-  SELECT COALESCE(json_agg(g), '[]')::text FROM (
+const OIDS = `SELECT ARRAY(SELECT oid FROM (${OBJECTS}) o) AS oids`;
+const NEW_NAMES = `SELECT DISTINCT name FROM (${OBJECTS}) o WHERE oid NOT IN (SELECT unnest($1::oid[]))`;
+
+/** The privileges of the objects whose names are in `$1`, as JSON. NULL selects all objects. */
+const FORMER = `SELECT COALESCE(json_agg(g), '[]') FROM (
     SELECT format('%I.%I', nspname, name) AS identity, grantee, array_agg(privilege) AS privileges
-      FROM (${GRANTS}) g JOIN pg_namespace n ON n.oid = namespace GROUP BY 1, 2
+      FROM (${GRANTS}) g JOIN pg_namespace n ON n.oid = namespace
+      WHERE $1::name[] IS NULL OR name = ANY ($1) GROUP BY 1, 2
     UNION ALL SELECT (pg_identify_object('pg_proc'::regclass, oid, 0)).identity, grantee, '{EXECUTE}'
       FROM pg_proc, aclexplode(proacl)
-      WHERE oid >= ${FIRST_NORMAL_OID} AND grantee NOT IN (0, proowner)
-        AND grantee NOT IN ${SPECIAL_ROLES}) g) AS grants`;
+      WHERE oid >= ${FIRST_NORMAL_OID} AND ($1 IS NULL OR proname = ANY ($1)) AND grantee NOT IN (0, proowner)
+        AND grantee NOT IN ${SPECIAL_ROLES}) g`;
 
 const UNUSABLE = `WITH objects AS (
     SELECT o.*, o.oid IN (SELECT unnest($1::oid[])) AS is_old FROM (${OBJECTS}) o
@@ -57,7 +63,9 @@ const UNUSABLE = `WITH objects AS (
   neighbours AS (SELECT * FROM objects WHERE is_old AND kind IN ('r', 'p', 'v', 'm')),
   former AS (SELECT * FROM json_to_recordset($2) AS former (identity text, grantee oid, privileges text[])),
   inhabited AS (SELECT namespace FROM neighbours UNION SELECT namespace FROM added JOIN former USING (identity)),
-  grants AS (SELECT * FROM (${GRANTS}) g WHERE name !~ '${OF_TOOLS}' AND oid IN (SELECT oid FROM neighbours)),
+  grants AS (SELECT * FROM (${GRANTS}) g WHERE name !~ '${OF_TOOLS}' AND oid IN (SELECT oid FROM neighbours)
+    AND (namespace = ANY (ARRAY(SELECT namespace FROM places))
+      OR EXISTS (SELECT FROM places WHERE namespace NOT IN (TABLE inhabited)))),
   near AS (
     SELECT p.*, g.oid, is_view, grantee, privilege FROM places p JOIN grants g ON grantee <> p.owner
       AND (g.namespace = p.namespace OR NOT is_view AND p.namespace NOT IN (TABLE inhabited))),
@@ -96,8 +104,11 @@ interface OldObjects {
   readonly grants: string;
 }
 
-export async function readOldObjects(client: Client): Promise<OldObjects> {
-  return (await client.query<OldObjects>(OLD_OBJECTS)).rows[0]!;
+/** If the session `later` already sees the new objects, only the privileges of their namesakes are read. */
+export async function readOldObjects(client: Client, later?: Client): Promise<OldObjects> {
+  const { oids } = (await client.query<Pick<OldObjects, 'oids'>>(OIDS)).rows[0]!;
+  const names = later && (await readCells(later, NEW_NAMES, [oids])).flat();
+  return { oids, grants: (await readCells(client, FORMER, [names]))[0]![0]! };
 }
 
 export async function findUnusable(client: Client, { oids, grants }: OldObjects): Promise<MergeWarning[]> {

@@ -3,7 +3,7 @@
  * them.
  */
 import type { Client } from 'pg';
-import type { MergeEnd, RowMerge } from '../../api/row-comparison.ts';
+import type { LazyPages, MergeEnd, RowMerge } from '../../api/row-comparison.ts';
 import { type AdminAddress, NO_PASSWORD, OWNER_GROUP } from '../../compute/admin/admin.ts';
 import { openAdminSession } from '../../compute/admin/admin-sessions.ts';
 import { userPrivileges } from '../../merge/core/user-privileges.ts';
@@ -54,12 +54,14 @@ export const mergeService = {
     [before, after]: readonly [SentCluster, SentCluster],
     origin: SentCluster | 'either' | undefined,
     database: string | undefined,
+    pages: LazyPages | undefined,
   ) =>
     compareObjects(
       {
         before: clusterOf(before),
         after: clusterOf(after),
         origin: typeof origin === 'object' ? clusterOf(origin) : origin,
+        pages,
       },
       database,
     ),

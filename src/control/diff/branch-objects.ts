@@ -2,11 +2,13 @@
  * Compares the schema of a branch, object by object, with that of another branch or of an earlier point. As in
  * branch-rows.ts, each side is read from an internal branch at a fixed point.
  */
+import { lazyPages } from '../../api/row-comparison.ts';
 import type { SchemaDifference } from '../../api/v2/diffs.ts';
 import { formatLsn } from '../../postgres/lsn.ts';
 import { branchPointOf } from '../metadata/branch-versions.ts';
 import type { BranchRow } from '../metadata/metadata.ts';
 import { type ComparedPoints, type DiffParts, withComputes, withPoints } from './branch-rows.ts';
+import { changedPages } from './changed-pages.ts';
 
 /** Compares the schema objects of two branch states, in one database or, if `database` is undefined, in all. */
 export function compareObjects(
@@ -29,6 +31,7 @@ export function compareObjects(
           databases: await parts.context.merger.compareObjects(baseId!, id!, {
             database,
             origin: isBranch(origin) ? { endpointId: originId! } : origin,
+            pages: origin && lazyPages(async () => (await changedPages(parts.context.storage, before, after)).changed),
           }),
         })),
       ),

@@ -19,26 +19,40 @@ export const SCOPED_CATALOGS = {
   pg_policy: 3256,
 } as const;
 
+/** The system catalogs that hold data or statistics rather than schema. */
+export const DATA_CATALOGS: readonly string[] = [
+  'pg_largeobject',
+  'pg_largeobject_metadata',
+  'pg_statistic',
+  'pg_statistic_ext_data',
+  'pg_subscription_rel',
+];
+
 /** An object, as pg_depend identifies it. */
 export interface ObjectAddress {
   readonly catalog: number;
   readonly oid: number;
 }
 
-/** For each system catalog, the SQL condition that selects the rows of the objects in the merge's scope. */
-const scopes = new WeakMap<Client, Readonly<Record<string, string>>>();
+/**
+ * Postgres plans an inlined CTE again for each reference, which takes longer than running the query on a small scope.
+ * Up to this many objects, it copies the rows once instead. A copy has no index, so a large scope is inlined.
+ */
+const COPIED_OBJECTS_MAX = 300;
+/** These catalogs can have thousands of rows in a small scope. */
+const NEVER_COPIED: readonly string[] = ['pg_attribute', 'pg_enum', 'pg_proc', 'pg_type'];
+
+/** For each system catalog, the CTE that selects the rows of the objects in the merge's scope. */
+const scopes = new WeakMap<Client, ReadonlyMap<string, string>>();
 
 /**
  * Restricts a query to the session's scope, or returns it unchanged if there is none. `sql` is one query that names
  * catalogs without their schema.
  */
 export function inScope(client: Client, sql: string): string {
-  const hidden = Object.entries(scopes.get(client) ?? {})
+  const hidden = [...(scopes.get(client) ?? [])]
     .filter(([catalog]) => new RegExp(`(?<!')\\b${catalog}\\b`).test(sql))
-    .map(
-      ([catalog, rows]) =>
-        `${catalog} AS NOT MATERIALIZED (SELECT tableoid, * FROM pg_catalog.${catalog} WHERE ${rows})`,
-    );
+    .map(([, definition]) => definition);
   return hidden.length === 0 ? sql : `WITH ${hidden.join(', ')} SELECT * FROM (${sql}\n) AS scoped`;
 }
 
@@ -56,7 +70,7 @@ export function setScope(client: Client, objects: readonly ObjectAddress[], cata
     any(objects.flatMap((each) => (each.catalog === catalog ? each.oid : [])));
   const filtered: readonly number[] = Object.values(SCOPED_CATALOGS);
   const [relations, types] = [inCatalog(SCOPED_CATALOGS.pg_class), inCatalog(SCOPED_CATALOGS.pg_type)];
-  scopes.set(client, {
+  const conditions = {
     pg_class: `oid ${relations}`,
     pg_attribute: `attrelid ${relations}`,
     pg_attrdef: `adrelid ${relations}`,
@@ -75,7 +89,13 @@ export function setScope(client: Client, objects: readonly ObjectAddress[], cata
       ...filtered.map((catalog) => `classid = ${catalog} AND objid ${inCatalog(catalog)}`),
       `classid ${any(catalogs.filter((catalog) => !filtered.includes(catalog)))}`,
     ].join(' OR '),
+  };
+  const definitions = Object.entries(conditions).map(([catalog, rows]) => {
+    const isCopied = objects.length <= COPIED_OBJECTS_MAX && !NEVER_COPIED.includes(catalog);
+    const query = `SELECT tableoid, * FROM pg_catalog.${catalog} WHERE ${rows}`;
+    return [catalog, `${catalog} AS ${isCopied ? '' : 'NOT '}MATERIALIZED (${query})`] as const;
   });
+  scopes.set(client, new Map(definitions));
 }
 
 export function clearScope(client: Client): void {

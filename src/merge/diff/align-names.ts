@@ -6,11 +6,11 @@
  */
 import { type Client, type DatabaseError, escapeLiteral } from 'pg';
 import type { RowMerge } from '../../api/row-comparison.ts';
-import { type Named, RENAMES } from './named.ts';
+import { type Named, RENAMES } from '../core/named.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { conflictMessage } from '../core/conflict-messages.ts';
 import type { FoundConflict } from '../core/conflicts.ts';
-import { pairNamed } from './counterparts.ts';
+import { pairNamed } from '../core/counterparts.ts';
 import { freeName, INDEXED, resolveNameCollisions, type Place } from './name-collisions.ts';
 import { findReplaced, type Replaced } from './replaced-objects.ts';
 import { readJson } from '../core/tables.ts';
@@ -125,6 +125,8 @@ export interface AlignedNames {
   readonly reverse: readonly string[];
   readonly conflicts: readonly FoundConflict[];
   readonly replaced: readonly Replaced[];
+  /** The objects of the base, the source and the target, if none of them was renamed or moved. */
+  readonly unchanged?: readonly [Named[], Named[], Named[]];
 }
 
 /** Reads the objects that can be renamed. Each object follows the one that contains it. */
@@ -232,6 +234,7 @@ export async function alignNames(
       ...(keepsOurs ? [] : findReplaced('theirs', their, inTheirs, placed)),
       ...findReplaced('ours', our, inOurs, placed),
     ],
+    ...([...renames, ...moves].flat().length === 0 && { unchanged: [was, their, our] }),
   };
 }
 

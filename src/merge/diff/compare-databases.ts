@@ -5,6 +5,7 @@ import {
   type ComparisonReader,
   fileKey,
   LARGE_OBJECTS,
+  lazyPages,
   type RowComparison,
 } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
@@ -13,6 +14,7 @@ import { quoteName } from '../../postgres/sql-text.ts';
 import { unquoted } from '../../postgres/catalog/unquoted.ts';
 import { compareDividedRows } from './compare-rows.ts';
 import { changedSequences, fallingSequences } from './compare-sequences.ts';
+import { restrictToChanged } from './diff-scope.ts';
 import { compareLargeObjects, findLargeObjects, type LargeObjectComparison } from './large-objects.ts';
 import { readShardKeys, ShardPairs } from './shard-pairs.ts';
 import { pairTables } from './table-pairs.ts';
@@ -39,7 +41,7 @@ export const COMPARING = `SET LOCAL row_security = off; SET LOCAL statement_time
   SET LOCAL idle_in_transaction_session_timeout = 0; SET LOCAL jit = off;
   SET LOCAL DateStyle = 'ISO'; SET LOCAL IntervalStyle = 'postgres'; SET LOCAL TimeZone = 'UTC';
   SET LOCAL extra_float_digits = 1; SET LOCAL bytea_output = 'hex'; SET LOCAL lc_monetary = 'C';
-  SELECT set_config(name, '0', true) FROM pg_settings WHERE name = 'transaction_timeout'`;
+  SELECT set_config('transaction_timeout', '0', true) WHERE current_setting('transaction_timeout', true) <> '0'`;
 /** Disables ordinary triggers and event triggers for the transaction. */
 export const AS_REPLICA = 'SET LOCAL session_replication_role = replica';
 const DATABASE = `SELECT json_build_object('oid', oid::int8, 'encoding', pg_encoding_to_char(encoding))::text
@@ -122,6 +124,11 @@ async function compareDatabase(
       ...clients.slice(2).map((client) => readDatabase(client)),
     ]);
     const shardKeys = sessions[0] && (await readShardKeys(sessions[0]));
+    const { table: asked } = comparison;
+    if (ranges.length === 0) {
+      const pages = lazyPages(async () => comparison.changed);
+      await restrictToChanged([first, second], [firstOid, secondOid], pages, asked === undefined ? [] : [asked]);
+    }
     await Promise.all(clusters.map(async ({ rights }, at) => rights?.forReading(clients[at]!)));
     if (encoding === 'SQL_ASCII') {
       await reader.database(database, ['cannot show rows because the database encoding is SQL_ASCII']);
@@ -133,7 +140,6 @@ async function compareDatabase(
       readLeftOut(second),
     ]);
     const options = { ...comparison, databaseOids: [firstOid, secondOid] as const };
-    const { table: asked } = comparison;
     if (asked !== undefined && shardKeys === undefined) {
       const [partitionsBefore, partitionsAfter] = await readPartitions([first, second], asked);
       tablesBefore.push(...partitionsBefore!);

@@ -7,10 +7,12 @@
  */
 import type { Diagnostic, Fact, FactBase, StableId } from '@supabase/pg-delta/core';
 import type { Client } from 'pg';
+import type { LazyPages } from '../../api/row-comparison.ts';
 import type { Attributes, DatabaseObjects, ObjectDifference } from '../../api/v2/diffs.ts';
 import { StrataError } from '../../base/errors.ts';
 import { readNamed } from './align-names.ts';
 import { AS_REPLICA, type ComparedCluster, readDatabase } from './compare-databases.ts';
+import { restrictToChanged } from './diff-scope.ts';
 import { extensionVersions } from './extension-versions.ts';
 import { differingDatabaseProperties } from './read-database.ts';
 import { readFacts } from './read-facts.ts';
@@ -28,6 +30,7 @@ export interface ComparedSchemas {
    * means that one of the two is itself the ancestor of the other. If undefined, objects are matched by name.
    */
   readonly origin: ComparedCluster | 'either' | undefined;
+  readonly pages?: LazyPages | undefined;
 }
 
 /** Compares the database `wanted`, or all databases if it is undefined. */
@@ -46,23 +49,27 @@ export async function compareObjects(sides: ComparedSchemas, wanted?: string): P
   return compared;
 }
 
-async function compareDatabase(name: string, { before, after, origin }: ComparedSchemas): Promise<DatabaseObjects> {
+async function compareDatabase(
+  name: string,
+  { before, after, origin, pages }: ComparedSchemas,
+): Promise<DatabaseObjects> {
   const clients: Client[] = [];
-  const open = async (cluster: ComparedCluster): Promise<Client> => {
+  const clusters = [before, after, ...(typeof origin === 'object' && origin.databases.includes(name) ? [origin] : [])];
+  const open = async (cluster: ComparedCluster) => {
     const client = await cluster.open(name);
     clients.push(client);
-    await readDatabase(client, 'read write');
+    const { oid } = await readDatabase(client, 'read write');
     // Prevent event triggers from firing.
     await client.query(AS_REPLICA);
-    await cluster.rights?.forAll(client);
-    return client;
+    return { client, oid };
   };
   try {
-    const [first, second, third] = (await Promise.all(
-      [before, after, ...(typeof origin === 'object' && origin.databases.includes(name) ? [origin] : [])].map(open),
-    )) as [Client, Client, Client | undefined];
+    const opened = await Promise.all(clusters.map(open));
+    const [first, second, third] = opened.map(({ client }) => client) as [Client, Client, Client | undefined];
+    const isScoped = pages && (await restrictToChanged([first, second], [opened[0]!.oid, opened[1]!.oid], pages));
+    await Promise.all(clusters.map(async ({ rights }, at) => rights?.forAll(opened[at]!.client)));
     const past = third ?? (origin === 'either' ? first : undefined);
-    if (past !== undefined && (await areSame(past, [first, second], after.rights)))
+    if (past !== undefined && isScoped !== true && (await areSame(past, [first, second], after.rights)))
       return { name, notes: [], objects: [] };
     const common = third && new Set((await readNamed(third)).map(({ id }) => id));
     const isCommon = (id: string): boolean => origin === 'either' || common?.has(id) === true;
@@ -141,7 +148,7 @@ async function readObjects(
 ): Promise<SchemaObjects> {
   const [{ encodeId }, { factBase, diagnostics }, versions] = await Promise.all([
     import('@supabase/pg-delta/core'),
-    readFacts(client, secrets, rights),
+    readFacts(client, secrets, rights, true),
     extensionVersions(client),
   ]);
   const objects = new Map<string, SchemaObject>();

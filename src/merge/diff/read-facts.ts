@@ -44,6 +44,8 @@ const SEQUENCE_PUBLICATIONS = `SELECT to_json(pubname)::text FROM pg_publication
 
 const FIRST_NORMAL_OID = 16384;
 const SHARD_SCHEMA = 'strata_shards';
+/** The start of pg-delta's query for the kinds of objects that it does not model. */
+const UNMODELED = `SELECT 'cast'::text AS kind,`;
 
 /** Patches for pg-delta's catalog queries, as pairs of original text and replacement. */
 const QUERY_PATCHES: readonly (readonly [string, string])[] = [
@@ -86,17 +88,21 @@ export function withVirtualColumns(sql: string): string {
   return sql.replaceAll(`${VIRTUAL}) STORED`, ') VIRTUAL');
 }
 
-/** Reads the schema as pg-delta facts (objects and their parts), with placeholders for secrets. */
+/**
+ * Reads the schema as pg-delta facts (objects and their parts), with placeholders for secrets. The diagnostics list the
+ * kinds of objects that pg-delta does not model only with `withUnmodeled`.
+ */
 export async function readFacts(
   client: Client,
   secrets: Secrets,
   rights: UserPrivileges | undefined,
+  withUnmodeled = false,
 ): Promise<SchemaFacts> {
   const [{ buildFactBase, encodeId }, { extract }] = await Promise.all([
     import('@supabase/pg-delta/core'),
     import('@supabase/pg-delta/extract'),
   ]);
-  const { factBase: extracted, diagnostics } = await extract(poolOf(client));
+  const { factBase: extracted, diagnostics } = await extract(poolOf(client, withUnmodeled));
   const own = (await hasShardSchema(client)) ? factsOfShardSchema(extracted, encodeId) : new Set<string>();
   const isUsers = (id: StableId): boolean => !own.has(encodeId(id));
   const factBase =
@@ -161,12 +167,12 @@ function isOpen(option: string): boolean {
  * Wraps one client as a pool for pg-delta. Its transactions become savepoints, so the client's own transaction stays
  * open.
  */
-function poolOf(client: Client): Pool {
+function poolOf(client: Client, withUnmodeled: boolean): Pool {
   const isEmpty = emptyQueryTest(client);
   const query = async (text: string, values?: unknown[]): Promise<unknown> => {
     if (text.startsWith('BEGIN')) return client.query('SAVEPOINT extracted');
     if (text === 'COMMIT' || text === 'ROLLBACK') return client.query('ROLLBACK TO extracted; RELEASE extracted');
-    if (await isEmpty(text)) return { rows: [] };
+    if ((!withUnmodeled && text.startsWith(UNMODELED)) || (await isEmpty(text))) return { rows: [] };
     return client.query(
       inScope(
         client,

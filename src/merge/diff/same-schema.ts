@@ -3,17 +3,9 @@
  * change writes catalog rows. VACUUM and ANALYZE update them in place and preserve `xmin`.
  */
 import type { Client } from 'pg';
+import { DATA_CATALOGS } from '../core/scope.ts';
 import { asPlatformWith, type UserPrivileges } from '../core/user-privileges.ts';
 import { differingDatabaseProperties } from './read-database.ts';
-
-/** The system catalogs that hold data or statistics rather than schema. */
-export const DATA_CATALOGS: readonly string[] = [
-  'pg_largeobject',
-  'pg_largeobject_metadata',
-  'pg_statistic',
-  'pg_statistic_ext_data',
-  'pg_subscription_rel',
-];
 
 /**
  * Selects the system catalogs that describe the current database's schema. Omits those that hold data or statistics,

@@ -2,8 +2,7 @@
 import type { Client } from 'pg';
 import type { ChangedRows } from '../../api/pageserver.ts';
 import { type ChangedPages, fileKey } from '../../api/row-comparison.ts';
-import type { ObjectAddress } from '../core/scope.ts';
-import { DATA_CATALOGS } from '../diff/same-schema.ts';
+import { DATA_CATALOGS, type ObjectAddress } from '../core/scope.ts';
 
 export interface ChangedObjects {
   /** For each of the two databases, the objects whose catalog rows or files were written. */
@@ -68,7 +67,7 @@ const WRITTEN = `SELECT 'pg_class'::regclass::oid AS catalog, oid::oid, false AS
  */
 export async function findChangedObjects(
   clients: readonly [Client, Client],
-  changed: ChangedPages,
+  changed: Pick<ChangedPages, 'files' | 'rows'>,
   databaseOid: number,
 ): Promise<ChangedObjects | undefined> {
   const [before, after] = await Promise.all(

@@ -15,10 +15,10 @@
  * If the scope is uncertain or very large, the whole schema is read instead.
  */
 import type { Client } from 'pg';
-import type { RowComparison } from '../../api/row-comparison.ts';
+import type { ChangedPages } from '../../api/row-comparison.ts';
 import { unquoted } from '../../postgres/catalog/unquoted.ts';
 import { clearScope, type ObjectAddress, SCOPED_CATALOGS, setScope } from '../core/scope.ts';
-import { type Correspondence, idInBase, idInSide } from '../diff/counterparts.ts';
+import { type Correspondence, idInBase, idInSide } from '../core/counterparts.ts';
 import { findChangedObjects } from './changed-objects.ts';
 import { readReferencingKeys, readRelated, type RelatedObject, type Root, type Roots } from './related-objects.ts';
 
@@ -33,7 +33,7 @@ export interface ScopeRequest {
    * `changed` lists the pages in which it differs from the base.
    */
   readonly sides: readonly { readonly client: Client; readonly known: Correspondence }[];
-  readonly changed: RowComparison['changed'];
+  readonly changed: Pick<ChangedPages, 'files' | 'rows'> | string;
   readonly databaseOids: readonly [number, number];
   /**
    * The names of tables that are in scope even if they are unchanged. A name may be qualified, and followed by a

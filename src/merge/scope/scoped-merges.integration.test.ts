@@ -6,11 +6,13 @@ import assert from 'node:assert/strict';
 import { randomInt } from 'node:crypto';
 import { test } from 'node:test';
 import type { Client } from 'pg';
-import { rounds, scaled, slow } from '../../../test/extent.ts';
+import { isSlowRun, rounds, scaled, slow } from '../../../test/extent.ts';
 import { changedPagesOf, ClusterCopies } from '../../../test/harness/cluster-copies.ts';
 import { contentsOf, corruptIndexesOf } from '../../../test/harness/schema-contents.ts';
 import type { VanillaPostgres } from '../../../test/harness/vanilla.ts';
-import type { ChangedPages, MergeOutcome, RowMerge } from '../../api/row-comparison.ts';
+import { type ChangedPages, lazyPages, type MergeOutcome, type RowMerge } from '../../api/row-comparison.ts';
+import { compareDatabases } from '../diff/compare-databases.ts';
+import { compareObjects } from '../diff/compare-objects.ts';
 import { mergeDatabases } from '../merge-databases.ts';
 import { Dice, randomSchema } from '../testing/random-schemas.test-data.ts';
 import { randomToolMigrations } from '../testing/random-tools.test-data.ts';
@@ -21,6 +23,10 @@ const SEED = Number(process.env['STRATA_TEST_SEED'] ?? randomInt(2 ** 31));
 const RUNS = rounds(1, 100);
 const AT_ONCE = 10;
 const PG_AM = 2601;
+const REFERENCING = Array.from(
+  { length: 50 },
+  (_, at) => `CREATE TABLE r${at} (id int PRIMARY KEY, t int REFERENCES t7)`,
+);
 
 /**
  * A merge test scenario with its own database. The source branch changes and is merged, and then changes and is merged
@@ -29,6 +35,8 @@ const PG_AM = 2601;
 interface History {
   readonly database: string;
   readonly prefer: RowMerge['prefer'];
+  /** A diff has a scope only in a large schema. */
+  readonly comparesDiffs?: boolean;
   readonly base: readonly string[];
   readonly source: readonly (readonly string[])[];
   readonly target: readonly (readonly string[])[];
@@ -46,7 +54,14 @@ function historyOf(seed: number): History {
   return {
     database: `d${seed}`,
     prefer: dice.one([undefined, 'ours', 'theirs'] as const),
-    base: [...LINKED_SCHEMA, `SET search_path = ${random.name}`, ...random.base, 'ANALYZE'],
+    comparesDiffs: isSlowRun,
+    base: [
+      ...LINKED_SCHEMA,
+      ...(isSlowRun ? REFERENCING : []),
+      `SET search_path = ${random.name}`,
+      ...random.base,
+      'ANALYZE',
+    ],
     source: [changes(1 + dice.roll(4), theirs.slice(0, 2)), changes(1 + dice.roll(4), theirs.slice(2, 4))],
     target: [changes(5, ours), changes(3, [])],
   };
@@ -69,11 +84,25 @@ async function openSession(postgres: VanillaPostgres, database: string): Promise
 type Sides = Readonly<Record<'base' | 'theirs' | 'ours', VanillaPostgres>>;
 type Options = Partial<RowMerge> & Pick<RowMerge, 'comparison'>;
 
+function clusterOf(postgres: VanillaPostgres, database: string) {
+  return { databases: [database], open: (name: string) => openSession(postgres, name) };
+}
+
+/** Returns what the diffs of rows and of objects report, sorted because unrelated tables may come in any order. */
+async function diff({ database }: History, { base, theirs }: Sides, comparison: RowMerge['comparison']) {
+  const [before, after] = [clusterOf(base, database), clusterOf(theirs, database)];
+  const found: string[] = [];
+  const add = (...all: unknown[]) => void found.push(JSON.stringify(all));
+  await compareDatabases(before, after, comparison, { database: add, table: add, change: add, sequence: add });
+  const pages = lazyPages(async () => comparison.changed);
+  return [
+    found.sort(),
+    await compareObjects({ before, after, origin: comparison.isBase ? 'either' : undefined, pages }),
+  ];
+}
+
 async function merge({ database, prefer }: History, { base, theirs, ours }: Sides, options: Options) {
-  const side = (postgres: VanillaPostgres) => ({
-    databases: [database],
-    open: (name: string) => openSession(postgres, name),
-  });
+  const side = (postgres: VanillaPostgres) => clusterOf(postgres, database);
   const asked = { database, prefer, isTargetOfBase: true, settled: new Map(), rules: new Map(), ...options };
   const end = { isPreview: false, willCommit: () => {} };
   const [outcome] = await mergeDatabases(side(ours), [{ ...asked, base: side(base), theirs: side(theirs) }], end);
@@ -114,6 +143,10 @@ async function mergeBothWays(
 ) {
   const changed = await changedPagesOf([sides[0].base, sides[0].theirs], history.database);
   const about = JSON.stringify({ ...history, base: undefined }, undefined, 1);
+  if (history.comparesDiffs === true) {
+    const diffOf = (pages: ChangedPages) => diff(history, sides[0], { changed: pages, isBase });
+    assert.deepEqual(await diffOf(changed), await diffOf(withoutScope(changed)), about);
+  }
   const scoped = await merge(history, sides[0], { ...lineage(0), comparison: { changed, isBase } });
   const whole = await merge(history, sides[1], {
     ...lineage(1),
@@ -194,14 +227,11 @@ test(`scoped and full merges agree over repeated and reverse merges (seeds from 
 });
 
 test('of the tables that reference a changed one, a merge reads only those with new foreign keys', async () => {
-  const referencing = Array.from(
-    { length: 50 },
-    (_, at) => `CREATE TABLE r${at} (id int PRIMARY KEY, t int REFERENCES t7)`,
-  );
   const [hub] = await compareMerges([
     {
-      ...inLinkedSchema('hub', 'ALTER TABLE t7 ADD z int', 'ALTER TABLE t7 ADD y int'),
-      base: [...LINKED_SCHEMA, ...referencing],
+      ...inLinkedSchema('hub', 'ALTER TABLE t7 ADD z int; INSERT INTO r1 VALUES (1)', 'ALTER TABLE t7 ADD y int'),
+      base: [...LINKED_SCHEMA, ...REFERENCING],
+      comparesDiffs: true,
     },
     inLinkedSchema(
       'new_key',

@@ -1,21 +1,21 @@
 /**
  * Computes the scope of a merge (find-scope.ts), and the object mapping that it records for objects outside the scope.
  */
-import type { Counterparts, RowMerge } from '../../api/row-comparison.ts';
-import type { MergedSides } from '../core/open-merge.ts';
-import { readCells } from '../core/tables.ts';
-import { readNamed } from '../diff/align-names.ts';
-import { withUnchanged } from '../diff/counterparts.ts';
-import { findScope, type Scope } from './find-scope.ts';
+import type { Counterparts, RowMerge } from '../api/row-comparison.ts';
+import type { MergedSides } from './core/open-merge.ts';
+import { readCells } from './core/tables.ts';
+import type { Named } from './core/named.ts';
+import { withUnchanged } from './core/counterparts.ts';
+import { findScope, type Scope } from './scope/find-scope.ts';
 
 export interface MergeScope extends Pick<Scope, 'hasCatalogChanges'> {
   /** Extends the merge's scope with the objects that the merge has created in the target. */
   refresh(): Promise<void>;
   /**
    * Returns a function that completes the merge's source-to-target object mapping with the objects outside the merge's
-   * scope.
+   * scope. `objects` are those of the base.
    */
-  readUnchanged(): Promise<(counterparts: Counterparts) => Counterparts>;
+  readUnchanged(objects: readonly Named[]): Promise<(counterparts: Counterparts) => Counterparts>;
 }
 
 /** The default names of the tables that record migrations. They are in scope, so that the target's are found. */
@@ -65,8 +65,8 @@ export async function findMergeScope(
   return {
     hasCatalogChanges: scope.hasCatalogChanges,
     refresh: () => scope.refresh(ours),
-    readUnchanged: async () => {
-      const [objects, rows] = await Promise.all([readNamed(base), readCells(base, OID_MAX)]);
+    readUnchanged: async (objects) => {
+      const rows = await readCells(base, OID_MAX);
       return (inScope) => withUnchanged(inScope, { objects, oidMax: Number(rows[0]![0]) }, inOurs);
     },
   };
