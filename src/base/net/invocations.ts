@@ -160,9 +160,10 @@ export function invocationHandlers(
 }
 
 export function encodeValue(value: unknown, indexOf?: (handle: Handle) => number): unknown {
+  if (typeof value === 'string' || Number.isFinite(value)) return value;
   const encode = (each: unknown): unknown => encodeValue(each, indexOf);
   if (value === undefined) return { $: ['undefined'] };
-  if (typeof value === 'number' && !Number.isFinite(value)) return { $: ['number', String(value)] };
+  if (typeof value === 'number') return { $: ['number', String(value)] };
   if (typeof value === 'function' || value instanceof AbortSignal) {
     if (indexOf === undefined) throw new TypeError('only the arguments of an invocation can be functions or signals');
     return { $: [typeof value === 'function' ? 'function' : 'signal', indexOf(value as Handle)] };

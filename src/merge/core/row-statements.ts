@@ -32,14 +32,25 @@ type Frame = Omit<RowSql, 'row'>;
  */
 const frames = new WeakMap<KeyedTable, Map<string, Frame>>();
 
-/** Builds an INSERT. For a table without a key, it returns the `ctid`, so that the row can be found again. */
 export function insertRow(keyed: KeyedTable, cells: PlacedCells): RowSql {
+  return insertRows(keyed, [...cells.keys()], [[...cells.values()]])[0]!;
+}
+
+/**
+ * Builds an INSERT of the columns at `places`. For a table without a key, it returns the `ctid`, so that the row can be
+ * found again.
+ */
+export function insertRows(
+  keyed: KeyedTable,
+  places: readonly number[],
+  rows: readonly (readonly MergedCell[])[],
+): RowSql[] {
   const { table, key } = keyed;
-  const { head, tail } = frameOf(keyed, 'insert', [...cells.keys()], (columns) => ({
+  const { head, tail } = frameOf(keyed, 'insert', places, (columns) => ({
     head: `INSERT INTO ${quoteName(table.schema, table.name)} ${namesOf(columns)} OVERRIDING SYSTEM VALUE VALUES `,
     tail: key.length === 0 ? ' RETURNING ctid' : '',
   }));
-  return { head, row: rowOf([...cells.values()]), tail };
+  return rows.map((cells) => ({ head, row: rowOf(cells), tail }));
 }
 
 export function deleteRow(keyed: KeyedTable, values: Cells): RowSql {

@@ -72,6 +72,7 @@ export class Spool<T> implements Iterable<T> {
   readonly #store: SpoolStore;
   readonly #chunks: Chunk[] = [];
   #pending: string[] = [];
+  #pendingCount = 0;
   #characters = 0;
 
   constructor(store: SpoolStore) {
@@ -79,17 +80,19 @@ export class Spool<T> implements Iterable<T> {
   }
 
   push(item: T): void {
-    const text = JSON.stringify(item);
-    this.length++;
-    this.#characters += text.length;
-    if (this.#pending.push(text) >= CHUNK_ITEMS || this.#characters >= CHUNK_CHARACTERS) this.flush();
+    this.#add(JSON.stringify(item), 1);
+  }
+
+  /** Keeps the items in one chunk, so their total size must be bounded. */
+  pushAll(items: readonly T[]): void {
+    if (items.length > 0) this.#add(JSON.stringify(items).slice(1, -1), items.length);
   }
 
   /** Ends the current chunk, so that it counts towards the store's memory limit. */
   flush(): void {
     if (this.#pending.length > 0) this.#chunks.push(this.#store.put(`[${this.#pending.join()}]`));
     this.#pending = [];
-    this.#characters = 0;
+    this.#pendingCount = this.#characters = 0;
   }
 
   /** Yields the items, one chunk at a time. `isLastFirst` reverses the order of the chunks, but not of their items. */
@@ -102,6 +105,14 @@ export class Spool<T> implements Iterable<T> {
 
   *[Symbol.iterator](): Generator<T> {
     for (const items of this.chunks()) yield* items;
+  }
+
+  #add(text: string, count: number): void {
+    this.#pending.push(text);
+    this.length += count;
+    this.#pendingCount += count;
+    this.#characters += text.length;
+    if (this.#pendingCount >= CHUNK_ITEMS || this.#characters >= CHUNK_CHARACTERS) this.flush();
   }
 }
 

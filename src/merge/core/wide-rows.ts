@@ -202,7 +202,7 @@ function abbreviatedRow(json: string): Cells {
 }
 
 /** A lone NUL is a placeholder of earlier-cherry-picks.ts. */
-function isNotRead(cell: string | null): boolean {
+export function isNotRead(cell: string | null): boolean {
   return cell !== null && cell.length > 1 && cell.endsWith(NOT_READ);
 }
 

@@ -98,7 +98,9 @@ export async function* compareDividedRows(parts: readonly PairInSessions[]): Asy
         if (left === undefined && right === undefined) break;
         const hash = left === undefined || (right !== undefined && right < left) ? right! : left;
         const [was, is] = [lefts.take(hash), rights.take(hash)];
-        if (keyAt.length === 0) for (const change of compareWhole(was, is)) changes.push(change);
+        if (was.length + is.length === 1) {
+          changes.push(was.length === 0 ? { kind: 'insert', after: is[0]! } : { kind: 'delete', before: was[0]! });
+        } else if (keyAt.length === 0) for (const change of compareWhole(was, is)) changes.push(change);
         else compareByKey(was, is, keyAt, changes);
       }
       if (changes.length > 0) yield changes;

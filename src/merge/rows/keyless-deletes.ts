@@ -5,7 +5,7 @@
 import type { Client } from 'pg';
 import type { Cells } from '../../api/row-comparison.ts';
 import { tunable } from '../../base/process/tunable.ts';
-import { ownRows, quoteName } from '../../postgres/sql-text.ts';
+import { arrayText, ownRows, quoteName } from '../../postgres/sql-text.ts';
 import { withoutSeqScan, hasCtidIn } from '../core/by-ctid.ts';
 import type { WithPath } from '../core/owners-path.ts';
 import { readCells, type Table } from '../core/tables.ts';
@@ -25,7 +25,7 @@ export class KeylessDeletes<T> {
   #wantedCount = 0;
   #characters = 0;
   /** For each column, the text values of the rows to delete. NULL is an empty string, as `format()` prints it. */
-  readonly #texts: readonly Set<string>[];
+  readonly #texts: readonly string[][];
 
   /** The table has no key, so the rows to delete are identified by their values in `columns`. */
   constructor(table: Table, columns: readonly string[]) {
@@ -33,17 +33,16 @@ export class KeylessDeletes<T> {
     const parts = table.parts.map(({ schema, name }) => `ONLY ${quoteName(schema, name)}`);
     this.#relations = table.has_foreign_parts ? parts : [ownRows(table)];
     this.#columns = columns.map((name) => quoteName(name));
-    this.#texts = columns.map(() => new Set());
+    this.#texts = columns.map(() => []);
   }
 
   /** Requests the deletion of one row that has these cells. */
   add(cells: Cells, row: T): void {
     const line = JSON.stringify(cells);
-    if (!this.#wanted.has(line)) this.#wanted.set(line, []);
-    this.#wanted.get(line)!.push(row);
     this.#wantedCount++;
     this.#characters += line.length;
-    cells.forEach((cell, at) => this.#texts[at]!.add(cell ?? ''));
+    if (this.#wanted.getOrInsertComputed(line, () => []).push(row) > 1) return;
+    cells.forEach((cell, at) => this.#texts[at]!.push(cell ?? ''));
   }
 
   get isFull(): boolean {
@@ -60,7 +59,8 @@ export class KeylessDeletes<T> {
       if (this.#wantedCount > 0) await this.#scan(client, withPath, relation, deleted);
     }
     const missing = [...this.#wanted.values()].flat();
-    for (const each of [this.#wanted, ...this.#texts]) each.clear();
+    this.#wanted.clear();
+    for (const texts of this.#texts) texts.length = 0;
     [this.#wantedCount, this.#characters] = [0, 0];
     return { deleted, missing };
   }
@@ -70,11 +70,11 @@ export class KeylessDeletes<T> {
     await client.query(
       `DECLARE keyless NO SCROLL CURSOR FOR SELECT ${['tableoid', 'ctid', ...this.#columns].join(', ')}
        FROM ${relation} WHERE ${['true', ...mayBeOne].join(' AND ')}`,
-      this.#texts.map((texts) => [...texts]),
+      this.#texts.map(arrayText),
     );
     // No fetched row is wider than the longest wanted values of all columns together.
     const width = this.#texts.reduce(
-      (sum, texts) => sum + [...texts].reduce((max, { length }) => Math.max(max, length), 0),
+      (sum, texts) => sum + texts.reduce((max, { length }) => Math.max(max, length), 0),
       1,
     );
     const countMax = Math.min(FETCHED_ROWS, Math.ceil(BATCH_BYTES / width));
@@ -104,17 +104,18 @@ export class KeylessDeletes<T> {
     part: string,
     rows: readonly Cells[],
   ): Promise<T[]> {
-    const taken = new Map<string, readonly [alike: T[], row: T]>();
+    const taken = [] as (readonly [place: string, alike: T[], row: T])[];
     for (const [, place, ...cells] of rows) {
       const alike = this.#wanted.get(JSON.stringify(cells)) ?? [];
-      if (alike.length > 0) taken.set(place!, [alike, alike.pop()!]);
+      if (alike.length > 0) taken.push([place!, alike, alike.pop()!]);
     }
-    if (taken.size === 0) return [];
+    if (taken.length === 0) return [];
     const text = `DELETE FROM ${relation}
-      WHERE tableoid = ${part}::oid AND ${hasCtidIn([...taken.keys()])} RETURNING ctid`;
-    const gone = new Set((await withoutSeqScan(client, () => withPath(() => readCells(client, text)))).flat());
+      WHERE tableoid = ${part}::oid AND ${hasCtidIn(taken.map(([place]) => place))} RETURNING ctid`;
+    const returned = await withoutSeqScan(client, () => withPath(() => readCells(client, text)));
+    const gone = returned.length === taken.length ? undefined : new Set(returned.flat());
     const deleted: T[] = [];
-    for (const [place, [alike, row]] of taken) (gone.has(place) ? deleted : alike).push(row);
+    for (const [place, alike, row] of taken) (gone?.has(place) === false ? alike : deleted).push(row);
     this.#wantedCount -= deleted.length;
     return deleted;
   }

@@ -16,6 +16,7 @@ import type {
   Resolution,
 } from '../../api/row-comparison.ts';
 import { StrataError } from '../../base/errors.ts';
+import { tunable } from '../../base/process/tunable.ts';
 import { ownRows } from '../../postgres/sql-text.ts';
 import { VIOLATIONS } from '../core/attempt.ts';
 import { hasKeyIn, keyColumns } from '../core/by-keys.ts';
@@ -41,6 +42,7 @@ import { prefetchRows } from '../diff/prefetch.ts';
 import {
   deleteRow,
   insertRow,
+  insertRows,
   type KeyedTable,
   type PlacedCells,
   type RowSql,
@@ -50,7 +52,7 @@ import {
 import { expectedRow, RowVerifier } from './verify-rows.ts';
 import { TableConflicts } from './table-conflicts.ts';
 import type { TablePair } from '../diff/table-pairs.ts';
-import type { Column, Table } from '../core/tables.ts';
+import { type Column, readCells, type Table } from '../core/tables.ts';
 import {
   type CellConflict,
   type CellRule,
@@ -60,16 +62,19 @@ import {
   type ResolutionPolicy,
   SUMMED_AS,
 } from '../core/three-way.ts';
-import { updateUntouched } from './untouched-rows.ts';
+import { type CellWrites, writeUntouched } from './untouched-rows.ts';
 import { SetDigest } from '../core/set-digest.ts';
 import { inBatches, Spool, type SpoolStore } from '../core/spool.ts';
-import { BATCH_BYTES, halvesOf, readIfNarrow, requireWhole, sized } from '../core/wide-rows.ts';
+import { BATCH_BYTES, halvesOf, isNotRead, readIfNarrow, requireWhole, sized } from '../core/wide-rows.ts';
 import type { RepairedRow, RepairScript } from '../repair/repair-script.ts';
 
 /** The hint for a row above the size limit. */
 export const TOO_LARGE = 'nothing was changed; select the other rows, and change this one with psql';
 
 const BATCH_ROWS = 500;
+const INSERTED_ROWS = 2500;
+/** From this many inserts or deletes in a batch, the merge first tries to apply them without reading the rows. */
+const UNREAD_ROWS_MIN = tunable('MERGE_UNREAD_COUNT', 100);
 /**
  * Updates that change the same columns form a group, which is written in one statement without reading the rows first.
  * A group with less than 1/`GROUPS_MAX` of a batch's changes is read and merged row by row instead.
@@ -78,6 +83,7 @@ const GROUPS_MAX = 16;
 /** The number of chunks of postponed rows that are sorted together by their unique values. */
 const SORTED_CHUNKS = 8;
 
+const NO_CELLS: Cells = [];
 const NO_KEY = conflictMessage('noKey');
 const ALREADY_GONE =
   'the source branch deleted or updated this row, and the target branch no longer has it: ' +
@@ -158,6 +164,8 @@ export class TableMerge {
   readonly #conflicts: Conflicts;
   /** The index of each compared column in the target's columns, or undefined if the target lacks it. */
   readonly #places: readonly (number | undefined)[];
+  /** The inverse: the index of each of the target's columns among the compared ones, or -1. */
+  readonly #comparedAt: readonly number[];
   /**
    * For each compared column, whether this merge adds it to the target. The target's values in such a column never
    * count as changes by the target.
@@ -220,6 +228,7 @@ export class TableMerge {
       const at = target.columns.findIndex((column) => column.name === name);
       return at < 0 ? undefined : at;
     });
+    this.#comparedAt = target.columns.map((_, place) => this.#places.lastIndexOf(place));
     this.#isNew = columns.map((name) => options.newColumns.has(columnKey(target.schema, target.name, name)));
     this.#keyAt = key.map((name) => columns.indexOf(name));
     this.#sharedAt = columns.flatMap((_, at) => (this.#places[at] === undefined || this.#isNew[at]! ? [] : [at]));
@@ -277,7 +286,8 @@ export class TableMerge {
     const changes = this.#backfills.withDefaults(given);
     if (this.#keyAt.length === 0) return this.#applyWhole(changes);
     this.#ambiguous?.seeChanges(changes);
-    const left = this.#repeated?.needsRows === true ? changes : await this.#updateUntouched(changes);
+    const others = this.#repeated?.needsRows === true ? changes : await this.#updateUntouched(changes);
+    const left = await this.#postponeAbsent(await this.#deleteUntouched(others));
     for (let at = 0; at < left.length; at += BATCH_ROWS) await this.#applyBatch(left.slice(at, at + BATCH_ROWS));
   }
 
@@ -354,7 +364,7 @@ export class TableMerge {
    * not changed the same cells, and no unique index covers their columns. Returns the changes that it did not apply.
    */
   async #updateUntouched(changes: readonly MergedChange[]): Promise<readonly MergedChange[]> {
-    const written = new Set<RowChange>();
+    const written: MergedChange[] = [];
     const groups = Map.groupBy(changes, changedPlaces);
     for (const [key, group] of groups) {
       const changed = key === '' ? [] : key.slice(1).split(',').map(Number);
@@ -368,33 +378,68 @@ export class TableMerge {
         before: changed.map((at) => before[at]!),
         after: changed.map((at) => after[at]!),
       }));
-      let found: ReadonlySet<number> = new Set();
-      await this.#client.query('SAVEPOINT merged');
-      // If the bulk update violates a constraint, its rows are merged individually instead, which identifies the
-      // offending row.
-      await this.#tryToEnd(async () => {
-        found = await this.#withPath(() => updateUntouched(this.#client, { ...this.#keyed, columns, rows }));
-        await this.#client.query('RELEASE merged');
-      });
+      const found = await this.#writeUntouched({ columns, rows });
       const places = changed.map((at) => this.#places[at]!);
       for (const at of found) {
-        written.add(updates[at]!);
+        written.push(updates[at]!);
         this.#addToDigest(updates[at]!, 'updated', places);
         const { before, after } = updates[at]!;
         this.#listed.add(before, (column) => (changed.includes(column) ? after[column] : undefined));
-        this.#writtenRows.push([rows[at]!.key, places]);
-        this.counts.updated++;
       }
+      this.#writtenRows.pushAll(found.map((at) => [rows[at]!.key, places]));
+      this.counts.updated += found.length;
       const placed = (cells: Cells) => new Map(places.map((place, at) => [place, cells[at]!]));
       await this.#repair?.add(
         this.#keyed,
-        Array.from(found, (at) => ({ ...rows[at]!, before: placed(rows[at]!.before), after: placed(rows[at]!.after) })),
+        found.map((at) => ({ ...rows[at]!, before: placed(rows[at]!.before), after: placed(rows[at]!.after) })),
       );
-      await this.#secondDiff.expect(
-        Array.from(found, (at) => ({ key: rows[at]!.key, places, cells: rows[at]!.after })),
-      );
+      await this.#secondDiff.expect(found.map((at) => ({ key: rows[at]!.key, places, cells: rows[at]!.after })));
     }
-    return written.size === 0 ? changes : changes.filter((change) => !written.has(change));
+    return without(changes, written);
+  }
+
+  /**
+   * Like `#updateUntouched`, for deletes. The checks of foreign keys need the whole deleted row, so the base must have
+   * a value for each of the target's columns.
+   */
+  async #deleteUntouched(changes: readonly MergedChange[]): Promise<readonly MergedChange[]> {
+    const deletes = changes.filter(
+      (change): change is MergedChange & { kind: 'delete' } =>
+        change.kind === 'delete' && change.isPicked !== true && !change.before.some(isNotRead),
+    );
+    if (deletes.length < UNREAD_ROWS_MIN || this.#sharedAt.length < this.#target.columns.length) return changes;
+    const rows = deletes.map(({ before }) => ({ key: this.#keyOf(before), before: this.#asInTarget(before) }));
+    const found = await this.#writeUntouched({ columns: this.#target.columns, rows });
+    const deleted = found.map((at) => deletes[at]!);
+    await this.#countDeleted(deleted);
+    this.#goneRows.pushAll(found.map((at) => rows[at]!.before));
+    await this.#secondDiff.expect(found.map((at) => ({ key: rows[at]!.key, places: undefined, cells: NO_CELLS })));
+    return without(changes, deleted);
+  }
+
+  /** Writes nothing if that violates a constraint. The rows are then merged individually, which finds the cause. */
+  async #writeUntouched(writes: Pick<CellWrites, 'columns' | 'rows'>): Promise<number[]> {
+    let found: number[] = [];
+    await this.#client.query('SAVEPOINT merged');
+    await this.#tryToEnd(async () => {
+      found = await this.#withPath(() => writeUntouched(this.#client, { ...this.#keyed, ...writes }));
+      await this.#client.query('RELEASE merged');
+    });
+    return found;
+  }
+
+  /** The fast path for inserts: postpones them all if the target has none of their keys. Returns the other changes. */
+  async #postponeAbsent(changes: readonly MergedChange[]): Promise<readonly MergedChange[]> {
+    const inserts = changes.filter((change) => change.kind === 'insert' && change.isPicked !== true);
+    if (inserts.length < UNREAD_ROWS_MIN || this.#places.includes(undefined)) return changes;
+    const keys = inserts.map((change) => this.#keyOfChange(change));
+    const text = `SELECT count(*) = 0 FROM ${this.#ownRows} WHERE ${hasKeyIn(this.#keyed.key, keys)}`;
+    if ((await readCells(this.#client, text))[0]![0] === 'f') return changes;
+    for (const change of inserts) this.#repeated?.seeRow(change, undefined);
+    this.counts.inserted += inserts.length;
+    this.#writtenRows.pushAll(keys.map((key) => [key]));
+    this.#placed.pushAll(inserts.map((change, at) => ({ index: this.#placed.length + at, change })));
+    return without(changes, inserts);
   }
 
   async #applyBatch(changes: readonly MergedChange[]): Promise<void> {
@@ -538,12 +583,8 @@ export class TableMerge {
   /** Writes the row changes that can collide in a unique index: inserts, and updates of an indexed value. */
   async #place(): Promise<void> {
     if (!this.#isAnyMoved) {
-      for (const rows of this.#placedStatements()) {
-        const refused = new Set(await this.#executeAll(rows));
-        const written = rows.filter((row) => !refused.has(row));
-        await this.#addToScript(written);
-        await this.#expect(written);
-      }
+      for (const rows of this.#placedRows())
+        for (const some of inBatches(rows, INSERTED_ROWS)) await this.#insert(some);
       return;
     }
     const isInPlace = await this.#placeAtOnce();
@@ -567,6 +608,29 @@ export class TableMerge {
         inserted.map((after) => ({ key: [], after })),
       );
     }
+  }
+
+  /** Writes postponed inserts. It needs a `Statement` for each row only after a failure, or for a repair script. */
+  async #insert(rows: readonly PlacedRow[]): Promise<void> {
+    const kept = this.#places.flatMap((place, at) => (place === undefined ? [] : at));
+    const places = kept.map((at) => this.#places[at]!);
+    const inserts = rows.map(({ change }) => change as MergedChange & { kind: 'insert' | 'update' });
+    const values = inserts.map(({ after }) => kept.map((at) => after[at]!));
+    const error = await this.#violationBy(insertRows(this.#keyed, places, values), INSERTED_ROWS);
+    if (error !== undefined || this.#repair !== undefined) {
+      const statements = rows.map((row) => this.#statementOf(row));
+      const refused = new Set(error && (await this.#executeHalves(statements, error)));
+      const written = statements.filter((each) => !refused.has(each));
+      await this.#addToScript(written);
+      return this.#expect(written);
+    }
+    for (const change of inserts) {
+      this.#addToDigest(change, 'inserted', places);
+      this.#listed.add(undefined, (at) => (this.#places[at] === undefined ? undefined : change.after[at]));
+    }
+    await this.#secondDiff.expect(
+      inserts.map((change, at) => ({ key: this.#keyOfChange(change), places, cells: values[at]! })),
+    );
   }
 
   /** Tries to write all postponed rows with plain UPDATE and INSERT. Returns false if that violates a constraint. */
@@ -619,13 +683,15 @@ export class TableMerge {
     return refused;
   }
 
-  /** Yields the statements of the postponed rows, except those flagged in `refused`, one chunk at a time. */
   *#placedStatements(refused?: Uint8Array, isLastFirst = false): Generator<Statement[]> {
+    for (const rows of this.#placedRows(refused, isLastFirst)) yield rows.map((row) => this.#statementOf(row));
+  }
+
+  /** Yields the postponed rows, except those flagged in `refused`, one chunk at a time. */
+  *#placedRows(refused?: Uint8Array, isLastFirst = false): Generator<PlacedRow[]> {
     for (const rows of this.#placed.chunks(isLastFirst)) {
       if (this.#conflicts.isFull) return;
-      yield rows
-        .filter(({ index }) => refused?.[index] !== 1 && !this.#skipped.has(index))
-        .map((row) => this.#statementOf(row));
+      yield rows.filter(({ index }) => refused?.[index] !== 1 && !this.#skipped.has(index));
     }
   }
 
@@ -706,8 +772,7 @@ export class TableMerge {
   }
 
   #asInTarget(row: Cells): Cells {
-    const cells = new Map(this.#places.map((place, at) => [place, row[at]!]));
-    return this.#target.columns.map((_, place) => cells.get(place) ?? null);
+    return this.#comparedAt.map((at) => (at < 0 ? null : row[at]!));
   }
 
   /**
@@ -768,12 +833,18 @@ export class TableMerge {
       if (index !== undefined) this.#conflicts.explain(index, { kind: 'count', message: ALREADY_GONE });
     }
     this.#isAnyDeleteMissing ||= missing.length > 0;
+    await this.#countDeleted(deleted);
+    // In a column that the merge adds, the old row can have a placeholder instead of a value.
+    const oldRow = (row: Cells) => this.#comparedAt.map((at) => (at < 0 || this.#isNew[at]! ? null : row[at]!));
+    for (const { before } of deleted) this.#goneRows.push(oldRow(before));
+  }
+
+  /** `deleted` are changes whose old row the target had, with the same cells. */
+  async #countDeleted(deleted: readonly (MergedChange & { readonly before: Cells })[]): Promise<void> {
     this.counts.deleted += deleted.length;
     for (const change of deleted) this.#addToDigest(change, 'deleted');
     for (const { before } of deleted) this.#listed.add(before, undefined);
-    // In a column that the merge adds, the old row can have a placeholder instead of a value.
-    for (const { before } of deleted)
-      this.#goneRows.push(this.#asInTarget(before.map((cell, at) => (this.#isNew[at]! ? null : cell))));
+    if (this.#repair === undefined) return;
     await this.#addToScript(deleted.map((change) => ({ change, ours: change.before, cells: undefined })));
   }
 
@@ -857,20 +928,20 @@ export class TableMerge {
   }
 
   /** Runs the statements. On a constraint violation, rolls them back and returns the error. */
-  async #violationBy(statements: readonly RowSql[]): Promise<DatabaseError | undefined> {
+  async #violationBy(statements: readonly RowSql[], batchRows?: number): Promise<DatabaseError | undefined> {
     await this.#client.query('SAVEPOINT merged');
-    return this.#tryToEnd(() => this.#write(statements));
+    return this.#tryToEnd(() => this.#write(statements, batchRows));
   }
 
   /** Writes the rows, and releases the savepoint that the caller created. */
-  async #write(statements: readonly RowSql[]): Promise<void> {
-    await this.#run(statements);
+  async #write(statements: readonly RowSql[], batchRows?: number): Promise<void> {
+    await this.#run(statements, batchRows);
     await this.#client.query('RELEASE merged');
   }
 
-  async #run(statements: readonly RowSql[]): Promise<void> {
-    for (let at = 0; at < statements.length; at += BATCH_ROWS) {
-      const some = statements.slice(at, at + BATCH_ROWS);
+  async #run(statements: readonly RowSql[], batchRows = BATCH_ROWS): Promise<void> {
+    for (let at = 0; at < statements.length; at += batchRows) {
+      const some = statements.slice(at, at + batchRows);
       const results = [await this.#withPath(() => this.#client.query<{ ctid: string }>(textOf(some)))].flat();
       const written = results.reduce((sum, { rowCount }) => sum + (rowCount ?? 0), 0);
       if (written !== some.length) throw Object.assign(new Error(WRITE_SUPPRESSED.message), { code: CHECK_VIOLATION });
@@ -972,6 +1043,13 @@ interface Statement {
   readonly cells: PlacedCells | undefined;
   readonly change: MergedChange;
   readonly ours: Cells | undefined;
+}
+
+/** `some` are distinct items of `all`. */
+function without<T>(all: readonly T[], some: readonly T[]): readonly T[] {
+  if (some.length === all.length) return [];
+  const taken = new Set(some);
+  return all.filter((each) => !taken.has(each));
 }
 
 /** Returns the share of a chunk of postponed rows in the memory for those that are sorted together. */

@@ -116,6 +116,7 @@ export class RowVerifier {
     const text = `SELECT ${columns.map(({ name }) => quoteName(name)).join(', ')}
       FROM ${ownRows(table)} WHERE ${isWanted}`;
     const found = await readCells(this.#client, text);
+    if (found.length === 0 && places === undefined) return [];
     // Fast path: compare the rows by position, because Postgres usually returns them in the order in which the merge
     // wrote them.
     const isAsFound = ({ key: values, cells }: ExpectedRow, at: number): boolean =>
