@@ -145,6 +145,25 @@ test('a large merge finds the rows that would lack a parent, in any batch', scal
   );
 });
 
+test('among many inserts and deletes, a merge finds each row that the target has changed too', async () => {
+  await prepare({
+    base: `CREATE TABLE items (id int PRIMARY KEY, note text, price numeric);
+      INSERT INTO items SELECT i, NULL, 1.0 FROM generate_series(1, 300) AS i`,
+    theirs: `DELETE FROM items; INSERT INTO items SELECT i, 'new' FROM generate_series(301, 600) AS i`,
+    ours: `UPDATE items SET note = '' WHERE id = 5; UPDATE items SET price = 1.00 WHERE id = 6;
+      DELETE FROM items WHERE id = 7; INSERT INTO items VALUES (400, 'own')`,
+  });
+  const kinds = (await merge()).conflicts.map(({ kind }) => kind);
+  assert.deepEqual(kinds.sort(), ['delete_update', 'delete_update', 'insert_exists']);
+  const { tables, remaining } = await merge({ prefer: 'ours' });
+  assert.deepEqual([tables[0]!.inserted, tables[0]!.deleted, remaining], [299, 297, 0]);
+  assert.deepEqual(await run('ours', `SELECT id FROM items WHERE note IS DISTINCT FROM 'new' ORDER BY id`), [
+    [5],
+    [6],
+    [400],
+  ]);
+});
+
 test('a condition can select more rows than any buffer holds, in either state of the table', scaled(), async () => {
   const last = 500_100 / SHRINK;
   await prepare({

@@ -31,7 +31,7 @@ import { Conflicts } from './core/conflicts.ts';
 import { Conversions } from './rows/altered/conversions.ts';
 import { MERGING, type Retry, runStatements, WAITING } from './rows/altered/run-statements.ts';
 import { findViolations, findViolationsInTables } from './rows/constraints.ts';
-import { counterpartsOf } from './core/counterparts.ts';
+import { counterpartsOf } from './scope/counterparts.ts';
 import { findLargeObjects, type Oids } from './diff/large-objects.ts';
 import { ChangeMerge, type ChangesToMerge } from './rows/merge-changes.ts';
 import { addCounts, type EditedTable, findEditedRows, mergeEditedRows } from './extension-rows.ts';

@@ -4,8 +4,8 @@
 import type { Counterparts, RowMerge } from '../api/row-comparison.ts';
 import type { MergedSides } from './core/open-merge.ts';
 import { readCells } from './core/tables.ts';
-import type { Named } from './core/named.ts';
-import { withUnchanged } from './core/counterparts.ts';
+import type { Named } from './scope/named.ts';
+import { withUnchanged } from './scope/counterparts.ts';
 import { findScope, type Scope } from './scope/find-scope.ts';
 
 export interface MergeScope extends Pick<Scope, 'hasCatalogChanges'> {

@@ -6,11 +6,11 @@
  */
 import { type Client, type DatabaseError, escapeLiteral } from 'pg';
 import type { RowMerge } from '../../api/row-comparison.ts';
-import { type Named, RENAMES } from '../core/named.ts';
+import { type Named, RENAMES } from '../scope/named.ts';
 import { quoteName } from '../../postgres/sql-text.ts';
 import { conflictMessage } from '../core/conflict-messages.ts';
 import type { FoundConflict } from '../core/conflicts.ts';
-import { pairNamed } from '../core/counterparts.ts';
+import { pairNamed } from '../scope/counterparts.ts';
 import { freeName, INDEXED, resolveNameCollisions, type Place } from './name-collisions.ts';
 import { findReplaced, type Replaced } from './replaced-objects.ts';
 import { readJson } from '../core/tables.ts';

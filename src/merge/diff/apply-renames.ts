@@ -7,7 +7,7 @@
  */
 import type { Client } from 'pg';
 import { isMoved, makeSchema, readNamed, renameOne } from './align-names.ts';
-import type { Named } from '../core/named.ts';
+import type { Named } from '../scope/named.ts';
 
 export interface RenamedObject extends Pick<Named, 'kind' | 'name' | 'args'> {
   /** The object's schema. Empty if the object is itself a schema. */

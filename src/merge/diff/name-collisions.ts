@@ -2,7 +2,7 @@
  * Resolves name collisions that arise when one side of a merge dropped an object and reused its name, as when a new
  * column replaces an old one. The old object gets a temporary name until the merge drops it.
  */
-import type { Named } from '../core/named.ts';
+import type { Named } from '../scope/named.ts';
 
 /**
  * The final name and schema of an object from the merge base. The merge renames the object to this in the base, the

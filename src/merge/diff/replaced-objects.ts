@@ -4,7 +4,7 @@
  */
 import type { MergeSide } from '../../api/row-comparison.ts';
 import type { Place } from './name-collisions.ts';
-import type { Named } from '../core/named.ts';
+import type { Named } from '../scope/named.ts';
 
 export interface Replaced {
   /** The side that renamed the table or column. */

@@ -18,7 +18,7 @@ import type { Client } from 'pg';
 import type { ChangedPages } from '../../api/row-comparison.ts';
 import { unquoted } from '../../postgres/catalog/unquoted.ts';
 import { clearScope, type ObjectAddress, SCOPED_CATALOGS, setScope } from '../core/scope.ts';
-import { type Correspondence, idInBase, idInSide } from '../core/counterparts.ts';
+import { type Correspondence, idInBase, idInSide } from './counterparts.ts';
 import { findChangedObjects } from './changed-objects.ts';
 import { readReferencingKeys, readRelated, type RelatedObject, type Root, type Roots } from './related-objects.ts';
 

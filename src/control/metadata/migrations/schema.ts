@@ -358,7 +358,7 @@ export const MIGRATIONS: readonly string[] = [
   // (control/metadata/postgres-schema.ts).
   //
   // This migration stores which schema objects of a merge's source and target correspond, so that the next merge can
-  // follow renames (merge/core/counterparts.ts).
+  // follow renames (merge/scope/counterparts.ts).
   `
   ALTER TABLE merges ADD COLUMN counterparts TEXT;
   `,
