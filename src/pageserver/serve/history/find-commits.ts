@@ -57,14 +57,25 @@ export async function findRemoval(scan: HistoryScan, search: RemovalSearch): Pro
           if (removes) last = Math.max(last, commit);
         }
       }
-      await searchTuples(scan, window, {
-        ...{ database: catalogs.database, files: new Set(tests.keys()), hasKey },
-        withTuples: unindexed.size === 0 ? ['delete', 'replace'] : ['delete', 'replace', 'replace-hot'],
-        visit: (change, commit, file, lsn, tuple) => {
-          if (change === 'replace-hot' && lsn > (unindexed.get(file) ?? 0)) return;
-          if (commit > last && hasKey(file, tuple!)) last = commit;
-        },
-      });
+      // A search for HOT updates replays every page, so it covers only the time before the last index was created.
+      const { fromLsn, toLsn } = window.writes;
+      const indexedLsn = Math.min(
+        toLsn,
+        unindexed.values().reduce((a, b) => Math.max(a, b), fromLsn),
+      );
+      for (const [range, withTuples] of [
+        [{ fromLsn: indexedLsn, toLsn }, ['delete', 'replace']],
+        [{ fromLsn, toLsn: indexedLsn }, ['delete', 'replace', 'replace-hot']],
+      ] as const) {
+        if (range.fromLsn === range.toLsn) continue;
+        await searchTuples(scan, window, {
+          ...{ database: catalogs.database, files: new Set(tests.keys()), hasKey, range, withTuples },
+          visit: (change, commit, file, lsn, tuple) => {
+            if (change === 'replace-hot' && lsn > (unindexed.get(file) ?? 0)) return;
+            if (commit > last && hasKey(file, tuple!)) last = commit;
+          },
+        });
+      }
     }
     const [incomplete = -1] = search.withIncomplete === true ? await window.incomplete() : [];
     if (incomplete > last) return { ...(await window.describe(incomplete)), isIncomplete: true };

@@ -166,7 +166,9 @@ function mayAdd(piece: Piece, isSought: (tuple: Buffer) => boolean): boolean {
   const { lsns, blocks, starts } = piece;
   return blocks.some((block, i) => {
     const start = starts[i]!;
-    if (block[start] === VALUE_KIND.image) return lsns[i + 1] !== lsns[i];
+    if (block[start] === VALUE_KIND.image) {
+      return lsns[i + 1] !== lsns[i] && hasTuple(piece.valueAt(i).subarray(IMAGE_HEADER_BYTES), isSought);
+    }
     const operation = heapOperationOf(block, start);
     const addsOne = (operation === HEAP_INSERT || operation === HEAP_UPDATE) && block[start + 1] === 0;
     if (!addsOne) return block[start] === VALUE_KIND.initRecord || operation === MULTI_INSERT;
