@@ -1,8 +1,8 @@
 /**
  * Restricts catalog queries to the objects that a merge or comparison concerns. scope/find-scope.ts selects them.
  *
- * A CTE shadows a table of the same name. Each large catalog is shadowed by a CTE that selects only the rows in scope,
- * using an index. This one mechanism restricts every query, including those of pg-delta.
+ * A CTE shadows a table of the same name. Each large catalog is shadowed by a CTE that selects only the rows in scope.
+ * This one mechanism restricts every query, including those of pg-delta.
  */
 import type { Client } from 'pg';
 import type { Query } from '../../postgres/catalog/query.ts';
@@ -39,6 +39,11 @@ export interface ObjectAddress {
  * Up to this many objects, it copies the rows once instead. A copy has no index, so a large scope is inlined.
  */
 const COPIED_OBJECTS_MAX = 300;
+/**
+ * An index scan processes the whole list of OIDs each time that a subquery runs, which takes quadratic time. For more
+ * objects than this, a cast hides the index, and Postgres hashes the list.
+ */
+const INDEXED_OBJECTS_MAX = 1500;
 /** These catalogs can have thousands of rows in a small scope. */
 const NEVER_COPIED: readonly string[] = ['pg_attribute', 'pg_enum', 'pg_proc', 'pg_type'];
 
@@ -65,7 +70,8 @@ export function scoped<Row>(client: Client, query: Query<Row>): Query<Row> {
  * Restricts the session's catalog queries to the objects in the merge's scope. `catalogs` are the OIDs of all catalogs.
  */
 export function setScope(client: Client, objects: readonly ObjectAddress[], catalogs: readonly number[]): void {
-  const any = (oids: readonly number[]): string => `= ANY ('{${oids.join()}}'::oid[])`;
+  const any = (oids: readonly number[]): string =>
+    objects.length <= INDEXED_OBJECTS_MAX ? `= ANY ('{${oids.join()}}'::oid[])` : `::int8 = ANY ('{${oids.join()}}')`;
   const inCatalog = (catalog: number): string =>
     any(objects.flatMap((each) => (each.catalog === catalog ? each.oid : [])));
   const filtered: readonly number[] = Object.values(SCOPED_CATALOGS);

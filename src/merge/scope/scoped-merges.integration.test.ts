@@ -242,6 +242,18 @@ test('of the tables that reference a changed one, a merge reads only those with 
   assert(hub! < 0.2, `the share of objects in scope is ${hub}`);
 });
 
+test('a scope of thousands of objects gives the same result', slow(), async () => {
+  const numbers = Array.from({ length: 150 }, (_, at) => at);
+  const changes = numbers.map((at) => `ALTER TABLE m${at} ADD z int DEFAULT 1`).join('; ');
+  await compareMerges([
+    {
+      ...inLinkedSchema('many', changes, 'ALTER TABLE m7 ADD y int'),
+      base: [...LINKED_SCHEMA, ...numbers.map((at) => `CREATE TABLE app.m${at} (id serial PRIMARY KEY, note text)`)],
+      comparesDiffs: true,
+    },
+  ]);
+});
+
 test('migrations merge the same with a limited scope as with the whole schema', slow(), async () => {
   await compareMerges(
     Object.values(TOOL_MIGRATIONS).map(({ base = '', theirs, ours = OURS }, at) => ({
