@@ -29,6 +29,7 @@ import { durableCommits } from './storage/durable-commits.ts';
 import { emptyDisk } from './storage/empty-disk.ts';
 import { failover } from './storage/failover.ts';
 import { fastForward } from './branches/fast-forward.ts';
+import { features } from './features/features.ts';
 import { followLoad } from './branches/follow-load.ts';
 import { follow, followBranch } from './branches/follow.ts';
 import { forwardedWrites } from './proxy/forwarded-writes.ts';
@@ -127,6 +128,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
   'major-upgrade': majorUpgrade,
   follow,
   'follow-branch': followBranch,
+  features,
   'follow-load': followLoad,
   'large-database': largeDatabase,
   scale: sizes,
@@ -154,7 +156,7 @@ const PART_QUESTIONS: Readonly<Record<string, (options: { readonly quick: boolea
 
 const KNOWN = [...Object.keys(PART_QUESTIONS), ...Object.keys(QUESTIONS)];
 /** These take too long or too much disk space for a default run, or need root. */
-const ONLY_BY_NAME = ['large-database', 'cloud-disk', 'clones', 'leases', 'agents'];
+const ONLY_BY_NAME = ['large-database', 'cloud-disk', 'clones', 'leases', 'agents', 'features'];
 
 interface Options {
   readonly quick: boolean;
