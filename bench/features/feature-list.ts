@@ -24,6 +24,8 @@ interface Feature {
 const WRITE = 'UPDATE documents SET price = price + 1 WHERE n % 100 = 0';
 const MIGRATION = 'ALTER TABLE documents ADD note text';
 const COPY = 'psql "$SERVER" -c "CREATE DATABASE copy TEMPLATE shop STRATEGY FILE_COPY"';
+const CREATE = 'psql "$SERVER" -c "CREATE DATABASE copy"';
+const RESTORE = 'psql -q "${SERVER%/*}/copy"';
 const DROP = 'psql "$SERVER" -c "DROP DATABASE copy"';
 
 /** Shell scripts. `$DB` is the database with the data, and `$SERVER` another one. */
@@ -33,12 +35,12 @@ export const BASELINES = {
   'psql \\d': 'psql "$DB" -c "\\d documents" >/dev/null',
   'psql \\l+': 'psql "$SERVER" -c "\\l+" >/dev/null',
   'the statement': `psql "$DB" -c "${WRITE}"`,
-  'CREATE DATABASE': `psql "$SERVER" -c "CREATE DATABASE copy"; ${DROP}`,
+  'CREATE DATABASE': `${CREATE}; ${DROP}`,
   'a template copy': `${COPY}; ${DROP}`,
   'pg_dump -s': 'pg_dump "$DB" -s >/dev/null',
-  'pg_dump -s into psql': `psql "$SERVER" -c "CREATE DATABASE copy"; pg_dump "$DB" -s | psql -q "\${SERVER%/*}/copy"; ${DROP}`,
+  'pg_dump -s into psql': `${CREATE}; pg_dump "$DB" -s | ${RESTORE}; ${DROP}`,
   pg_dump: 'pg_dump "$DB" >/dev/null',
-  'pg_dump into psql': `psql "$SERVER" -c "CREATE DATABASE copy"; pg_dump "$DB" | psql -q "\${SERVER%/*}/copy"; ${DROP}`,
+  'pg_dump into psql': `${CREATE}; pg_dump "$DB" | ${RESTORE}; ${DROP}`,
   'cp -a': 'cp -a "$(psql "$SERVER" -Atc "SHOW data_directory")" files; sync -f files; rm -r files',
 } as const;
 
