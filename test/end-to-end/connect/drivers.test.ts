@@ -24,10 +24,10 @@ const PROGRAMS = [
 const WAYS = { directly: 'pooled=false', pooled: 'pooled=true' };
 
 /**
- * The combinations of the default suite. The other Node.js libraries send their statements through `pg`, and a direct
- * session is that of Postgres once it has logged in.
+ * The combinations of the default suite, which include the ORMs of docs/guides/orms.md. The other Node.js libraries
+ * send their statements through `pg`, and a direct session is that of Postgres once it has logged in.
  */
-const ALWAYS_RUN = new Set(['pg directly', 'pg pooled', 'postgres pooled']);
+const ALWAYS_RUN = new Set(['pg directly', 'pg pooled', 'postgres pooled', 'prisma directly', 'drizzle pooled']);
 
 /** Timeout per test, which also ends a test whose query is never cancelled. */
 const TIMEOUT_MS = 60_000;

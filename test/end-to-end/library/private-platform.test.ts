@@ -8,7 +8,7 @@ import { join } from 'node:path';
 import { after, test } from 'node:test';
 import { Client } from 'pg';
 import { findPlatform } from '../../../src/cli/client/platform.ts';
-import { failureReport } from '../../../src/library/fixtures.ts';
+import { failureReport, vitestFixture } from '../../../src/library/fixtures.ts';
 import { type Lease, leaseForTest, startStrata, type Strata, withLease } from '../../../src/library/strata.ts';
 import { runDirectoryOf } from '../../../src/orchestration/host/platform-directory.ts';
 import { slow } from '../../extent.ts';
@@ -311,6 +311,18 @@ test('a failed test prints its changed rows, and a URL that works after a platfo
   await once(holder.stdout, 'data');
   assert.deepEqual(await column(/postgresql:\S+/.exec(report)![0], 'SELECT body FROM notes'), ['evidence']);
   strata = await startStrata({ dataDir });
+});
+
+test('the Vitest fixture prints the changed rows of a test only if it has failed', async (t) => {
+  const printed = t.mock.method(console, 'error', () => {});
+  const fixture = vitestFixture(strata.template({ setup }));
+  for (const state of ['pass', 'fail']) {
+    await fixture({ task: { result: { state } } }, async ({ url }) => {
+      await column(url, `UPDATE notes SET body = '${state}'`);
+    });
+  }
+  assert.equal(printed.mock.callCount(), 1);
+  assert.match(String(printed.mock.calls[0]!.arguments[0]), /body: seed → fail[^]*postgresql:/);
 });
 
 test('a platform crash keeps test templates, and deletes the databases leased to tests', async () => {
