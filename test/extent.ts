@@ -1,7 +1,8 @@
 /**
  * Divides the tests between the default suite and `npm run test:slow`. The slow run passes `--test-only` to Node, so it
  * runs only the tests that have the options of `slow` or `scaled`. If both a suite and one of its tests have them, Node
- * omits the suite's other tests: give that test `{ skip: slow().skip }` instead.
+ * omits the suite's other tests: give that test `{ skip: slow().skip }` instead. If a slow test needs the state that a
+ * default test leaves, give the default test the options of `scaled`.
  */
 import type { TestOptions } from 'node:test';
 

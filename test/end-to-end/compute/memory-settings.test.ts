@@ -5,7 +5,7 @@ import { join } from 'node:path';
 import { after, before, test } from 'node:test';
 import type { Endpoint } from '../../../src/api/v2/endpoints.ts';
 import type { ComputeResources } from '../../../src/api/v2/monitoring.ts';
-import { slow } from '../../extent.ts';
+import { scaled, slow } from '../../extent.ts';
 import { cgroupOf } from '../../harness/scarcity/cgroup.ts';
 import { TestPlatform, waitUntil } from '../../harness/platform.ts';
 
@@ -25,7 +25,7 @@ async function reservedMegabytes(): Promise<number> {
   return ((await platform.api('GET', '/compute_resources')).body as ComputeResources).memory.reserved_size / MB;
 }
 
-test("production's buffers grow with its data while a transaction stays open, and are reserved", async () => {
+test("production's buffers grow with its data while a transaction stays open, and are reserved", scaled(), async () => {
   assert.equal(await buffers(), '128MB');
   assert.equal(await reservedMegabytes(), 176);
   const session = await platform.connect();

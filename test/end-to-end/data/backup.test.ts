@@ -196,7 +196,7 @@ test('backups stay complete while branches come and go, or if the platform is ki
       await platform.cli(['branches', 'create', '--name', `come-${n}`]);
       if (n % 2 === 0) await platform.psql('DELETE FROM filling WHERE id % 2 = 0', await uri(platform, `come-${n}`));
       if (n > 1) await platform.cli(['branches', 'delete', '--yes', `come-${n - 2}`]);
-      await platform.psql(`UPDATE filling SET later = '${n}' WHERE id % 5 = 0`);
+      await platform.psql(`UPDATE filling SET note = '${n}' WHERE id % 5 = 0`);
     }
   })();
   for (let count = 0; count < (isSlowRun ? 4 : 2); count++) await makeBackup(platform, directory);

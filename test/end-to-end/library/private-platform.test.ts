@@ -11,7 +11,7 @@ import { findPlatform } from '../../../src/cli/client/platform.ts';
 import { failureReport, vitestFixture } from '../../../src/library/fixtures.ts';
 import { type Lease, leaseForTest, startStrata, type Strata, withLease } from '../../../src/library/strata.ts';
 import { runDirectoryOf } from '../../../src/orchestration/host/platform-directory.ts';
-import { slow } from '../../extent.ts';
+import { scaled, slow } from '../../extent.ts';
 import { executable, runCommand } from '../../harness/cli.ts';
 import { isAlive, kill, waitUntil } from '../../harness/platform.ts';
 import { column } from './sql.ts';
@@ -57,7 +57,7 @@ function processTree(pid = findPlatform(dataDir).file.pid): number[] {
   }
 }
 
-test('four processes on one platform build a test template once, and all see a failure', async (t) => {
+test('four processes on one platform build a test template once, and all see a failure', scaled(), async (t) => {
   await assertBuiltOnce(t, { dataDir }, branchNames);
   strata = await startStrata({ dataDir });
   assert.equal(statSync(join(dataDir, 'sessions')).mode & 0o777, 0o700);
