@@ -1,6 +1,7 @@
 /** The test runner behind `npm test`, `npm run test:all` and `npm run test:slow`. */
-import { writeFileSync } from 'node:fs';
+import { existsSync, writeFileSync } from 'node:fs';
 import { constants } from 'node:os';
+import { relative } from 'node:path';
 import { parseArgs } from 'node:util';
 import * as programs from '../clients/programs.ts';
 import { saveDurations } from './durations.ts';
@@ -44,7 +45,8 @@ if (options.help) {
   process.exit(0);
 }
 orExit(checkOptions);
-const jobs = orExit(() => planRun({ ...options, areas }));
+const paths = areas.map((area) => (/^\.?\//.test(area) && existsSync(area) ? relative('.', area) : area));
+const jobs = orExit(() => planRun({ ...options, areas: paths }));
 let hasPassed = true;
 if (options.list) console.log(jobs.map(nameOf).join('\n'));
 else {
@@ -66,6 +68,8 @@ function orExit<T>(step: () => T): T {
 }
 
 function checkOptions(): void {
+  if ([options.all, options.rest, options.slow].filter(Boolean).length > 1)
+    throw new Error('specify only one of --all, --rest and --slow');
   if (options['save-durations'] && options.slow) throw new Error('the durations are those of the default suite');
   if (!options['require-programs']) return;
   const missing = Object.entries(programs)

@@ -45,10 +45,12 @@ export function planRun({ areas, tier: tiers = [], all, rest, slow }: Request): 
   const files = filterFiles(allFiles(), tiers, areas);
   if (slow) {
     const majors = PG_VERSIONS.filter((major) => major !== DEFAULT_PG_VERSION);
-    return [
+    const jobs = [
       ...files.filter(hasSlowTests).map((file) => ({ file, isSlow: true })),
       ...files.filter((file) => ON_EVERY_MAJOR.test(file)).flatMap((file) => majors.map((major) => ({ file, major }))),
     ];
+    if (jobs.length === 0) throw new Error('the selected files have no slow tests');
+    return jobs;
   }
   if (!all && !rest && tiers.length === 0 && areas.length === 0) return quickJobs(files);
   // Loading a file costs about a second, even if all its tests are then skipped.
