@@ -90,7 +90,9 @@ export class RunningLender {
 
   /** Returns true if `writeFor` may add pages that `base` can borrow. */
   canWriteFor({ point }: BorrowersBase): boolean {
-    return this.#writtenLsn < point.lsn && point.lsn <= this.#stampedLsn && !this.#options.signal.aborted;
+    const { startLsn, signal } = this.#options;
+    // Postgres does not know what was committed before its start. The files already have all changes up to there.
+    return startLsn <= point.lsn && this.#writtenLsn < point.lsn && point.lsn <= this.#stampedLsn && !signal.aborted;
   }
 
   /** Writes the dirty buffers that have not changed since the LSN of `base`, so that they can be borrowed too. */

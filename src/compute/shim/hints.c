@@ -125,19 +125,37 @@ static bool is_since(const uint8_t *field, uint32_t open_xid)
 }
 
 /*
- * VACUUM sets PD_ALL_VISIBLE without changing the page LSN. The flag cannot be removed, because the visibility map may
- * rely on it. The members of a multixact are unknown here.
+ * The shim does not know a file's access method, and an extension's pages can resemble any other. Only a heap page has
+ * tuples that name their own position.
  */
-static bool remove_heap_hints(uint8_t *page, uint32_t open_xid)
+static bool is_heap_page(const uint8_t *page, uint32_t block)
 {
 	unsigned lower = read16(page, PD_LOWER), upper = read16(page, PD_UPPER);
-	bool is_all_visible = (read16(page, PD_FLAGS) & PD_ALL_VISIBLE) != 0;
-	for (unsigned item = PAGE_HEADER_BYTES; item + 4 <= lower; item += 4) {
+	bool names_itself = false;
+	for (unsigned item = PAGE_HEADER_BYTES, number = 1; item + 4 <= lower; item += 4, number++) {
 		unsigned tuple = item_offset(page, item);
 		if (item_state(page, item) != LP_NORMAL)
 			continue;
 		if (tuple < upper || tuple + TUPLE_HEADER_BYTES > PAGE_SIZE_BYTES)
 			return false;
+		names_itself |= (read16(page, tuple + T_CTID) << 16 | read16(page, tuple + T_CTID + 2)) == block &&
+		                read16(page, tuple + T_CTID + 4) == number;
+	}
+	return names_itself;
+}
+
+/*
+ * VACUUM sets PD_ALL_VISIBLE without changing the page LSN. The flag cannot be removed, because the visibility map may
+ * rely on it. The members of a multixact are unknown here.
+ */
+static bool remove_heap_hints(uint8_t *page, uint32_t open_xid)
+{
+	unsigned lower = read16(page, PD_LOWER);
+	bool is_all_visible = (read16(page, PD_FLAGS) & PD_ALL_VISIBLE) != 0;
+	for (unsigned item = PAGE_HEADER_BYTES; item + 4 <= lower; item += 4) {
+		unsigned tuple = item_offset(page, item);
+		if (item_state(page, item) != LP_NORMAL)
+			continue;
 		unsigned infomask = read16(page, tuple + T_INFOMASK), recent = 0;
 		bool is_multi = (infomask & HEAP_XMAX_IS_MULTI) != 0;
 		if ((infomask & XMIN_HINTS) != XMIN_HINTS && is_since(page + tuple + T_XMIN, open_xid))
@@ -152,23 +170,20 @@ static bool remove_heap_hints(uint8_t *page, uint32_t open_xid)
 	return true;
 }
 
-/* A dead index entry does not say when it died, so all are revived. */
-static void remove_btree_hints(uint8_t *page)
+static bool has_dead_items(const uint8_t *page)
 {
-	unsigned lower = garbage_flag(page) == 0 ? 0 : read16(page, PD_LOWER);
-	for (unsigned item = PAGE_HEADER_BYTES; item + 4 <= lower; item += 4)
+	for (unsigned item = PAGE_HEADER_BYTES; item + 4 <= read16(page, PD_LOWER); item += 4)
 		if (item_state(page, item) == LP_DEAD)
-			page[item + 2] &= (uint8_t)~1u;
+			return true;
+	return false;
 }
 
-bool hints_remove_since(uint8_t *page, uint32_t open_xid)
+bool hints_remove_since(uint8_t *page, uint32_t block, uint32_t open_xid)
 {
 	if (!has_known_layout(page))
 		return false;
 	if (read16(page, PD_SPECIAL) == PAGE_SIZE_BYTES)
-		return remove_heap_hints(page, open_xid);
-	if (read16(page, INDEX_PAGE_ID) > MAX_BT_CYCLE_ID)
-		return false;
-	remove_btree_hints(page);
-	return true;
+		return is_heap_page(page, block) && remove_heap_hints(page, open_xid);
+	/* No index page is edited, because nothing proves that it is a B-tree's. */
+	return read16(page, INDEX_PAGE_ID) <= MAX_BT_CYCLE_ID && !has_dead_items(page);
 }

@@ -13,8 +13,8 @@
 bool hints_only(const uint8_t *stored, const uint8_t *written, uint32_t fork);
 /*
  * Removes each hint of a main fork's page that may depend on the end of `open_xid` or a later transaction. Returns
- * false if the page may still have such a hint.
+ * false if the page may still have such a hint. `block` is its number in the relation. Changes only heap pages.
  */
-bool hints_remove_since(uint8_t *page, uint32_t open_xid);
+bool hints_remove_since(uint8_t *page, uint32_t block, uint32_t open_xid);
 
 #endif

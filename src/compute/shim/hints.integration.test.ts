@@ -43,7 +43,7 @@ async function fileOf(relation: string, fork = FORK_MAIN): Promise<Buffer> {
   return readFileSync(join(cluster.dataDir, rows[0]!.path + (fork === FORK_FSM ? '_fsm' : '')));
 }
 
-function compare(fork: number, ...files: Buffer[]): string {
+function compare(fork: number | 'remove', ...files: Buffer[]): string {
   const paths = files.map((_, index) => join(root, `pages-${index}`));
   for (const [index, path] of paths.entries()) writeFileSync(path, files[index]!);
   return execFileSync(program, [String(fork), ...paths], { encoding: 'utf8' });
@@ -151,4 +151,15 @@ test('flipping any bit of a heap page other than a hint bit counts as a data cha
   ];
   assert.equal(compare(FORK_MAIN, page).trim(), expected.join(' '));
   assert.equal(compare(FORK_FSM, page), '');
+});
+
+test('hints are removed only from a page that is certainly a heap page', async () => {
+  await run('CREATE TABLE r (id int PRIMARY KEY)', 'INSERT INTO r VALUES (1), (2)', 'TABLE r');
+  const page = await fileOf('r');
+  assert.equal(compare('remove', page), 'h');
+  assert.equal(compare('remove', Buffer.concat([page, page])), 'hX', 'the tuples of the copy name another block');
+  const leaf = async (): Promise<Buffer> => (await fileOf('r_pkey')).subarray(8192);
+  assert.equal(compare('remove', await leaf()), '=');
+  await run('DELETE FROM r', 'SET enable_seqscan = off', 'SET enable_bitmapscan = off', 'SELECT FROM r WHERE id > 0');
+  assert.equal(compare('remove', await leaf()), 'X', 'the page has dead items');
 });

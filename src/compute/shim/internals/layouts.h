@@ -893,6 +893,7 @@ CONSTANT(LP_DEAD, 3)
 
 DERIVED(T_XMIN, 0, offsetof(HeapTupleHeaderData, t_choice.t_heap.t_xmin))
 DERIVED(T_XMAX, 4, offsetof(HeapTupleHeaderData, t_choice.t_heap.t_xmax))
+DERIVED(T_CTID, 12, offsetof(HeapTupleHeaderData, t_ctid))
 DERIVED(T_INFOMASK, 20, offsetof(HeapTupleHeaderData, t_infomask))
 DERIVED(TUPLE_HEADER_BYTES, 23, SizeofHeapTupleHeader)
 DERIVED(XMIN_HINTS, 0x0300, HEAP_XMIN_COMMITTED | HEAP_XMIN_INVALID)

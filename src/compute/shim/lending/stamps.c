@@ -175,7 +175,8 @@ static uint64_t insert_lsn(void)
 
 /*
  * Returns true if all WAL records after the branch point are unimportant ones, which change no page and end no
- * transaction. An idle Postgres writes such a record within 15 seconds, to list the running transactions.
+ * transaction. An idle Postgres writes such a record within 15 seconds, to list the running transactions. Postgres knows
+ * only the records since its start.
  */
 static bool is_idle(void)
 {
@@ -189,10 +190,10 @@ static bool is_idle(void)
 static bool is_unchanged(const uint8_t *page) { return page_lsn(page) != 0 && page_lsn(page) <= branch_point.lsn; }
 
 /* Tries to make the copy of a shared buffer valid at the branch point. */
-static bool date_back(uint8_t *page)
+static bool date_back(uint8_t *page, uint32_t block)
 {
 	return is_unchanged(page) &&
-	       (is_idle() || (branch_point.open_xid != 0 && hints_remove_since(page, branch_point.open_xid)));
+	       (is_idle() || (branch_point.open_xid != 0 && hints_remove_since(page, block, branch_point.open_xid)));
 }
 
 static void stamp_pages(const struct file_key *key, uint32_t first, uint32_t end, uint64_t lsn)
@@ -203,8 +204,10 @@ static void stamp_pages(const struct file_key *key, uint32_t first, uint32_t end
 
 void stamps_note_write(const struct file_key *key, uint32_t first, uint32_t end, uint8_t *page)
 {
-	if (is_stamped(key))
-		stamp_pages(key, first, end, page != NULL && date_back(page) ? branch_point.lsn : insert_lsn());
+	if (!is_stamped(key))
+		return;
+	bool is_dated_back = page != NULL && date_back(page, key->segment * map->blocks_per_segment + first);
+	stamp_pages(key, first, end, is_dated_back ? branch_point.lsn : insert_lsn());
 }
 
 void stamps_note_fetch(const struct file_key *key, uint32_t first, uint32_t end, uint64_t lsn)

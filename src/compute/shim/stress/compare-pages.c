@@ -4,6 +4,7 @@
  *
  *   compare-pages FORK STORED WRITTEN   prints one character per page: = equal, h only hints added, X a real change
  *   compare-pages FORK STORED           flips each bit of the first page, and prints the bits that count as hints
+ *   compare-pages remove STORED         runs `hints_remove_since` on each page: = unchanged, h edited, X rejected
  */
 #include <stdio.h>
 #include <stdlib.h>
@@ -16,7 +17,12 @@ int main(int argc, char **argv)
 	uint8_t stored[8192], written[8192];
 	uint32_t fork = (uint32_t)atoi(argv[1]);
 	FILE *before = fopen(argv[2], "r"), *after = argc > 3 ? fopen(argv[3], "r") : NULL;
-	while (fread(stored, sizeof stored, 1, before) == 1) {
+	for (uint32_t block = 0; fread(stored, sizeof stored, 1, before) == 1; block++) {
+		if (strcmp(argv[1], "remove") == 0) {
+			bool is_valid = hints_remove_since(memcpy(written, stored, sizeof stored), block, 3);
+			putchar(memcmp(stored, written, sizeof stored) != 0 ? 'h' : is_valid ? '=' : 'X');
+			continue;
+		}
 		if (after == NULL) {
 			memcpy(written, stored, sizeof stored);
 			for (unsigned bit = 0; bit < 8 * sizeof stored; bit++) {
