@@ -79,6 +79,12 @@ test('a request whose compute would start differently removes the spare, and get
   assert(await isGone(hidden));
 });
 
+test('a disabled endpoint does not come from a spare', async () => {
+  await using world = new World();
+  const { endpoints } = await (await withSeries(world)).create({}, { disabled: true });
+  assert.deepEqual([endpoints[0]!.disabled, endpoints[0]!.state], [1, 'idle']);
+});
+
 test("a spare's compute stops if the quota of its branch has no room for it", async () => {
   await using world = new World();
   const { project, create, spare } = await withSeries(world);
@@ -92,13 +98,14 @@ test("a spare's compute stops if the quota of its branch has no room for it", as
   assert.equal(branch.inherited_secrets, 'passwords', 'the next start repeats the replacement');
 });
 
-for (const end of ['a restriction of its parent', 'the deletion of its parent', 'a stop', 'a crash']) {
+for (const end of ['a restriction of its parent', 'the deletion of its parent', 'its project', 'a stop', 'a crash']) {
   test(`a spare ends with ${end}`, async () => {
     await using world = new World();
-    const { parent, spare, isGone } = await withSeries(world);
+    const { project, parent, spare, isGone } = await withSeries(world);
     const hidden = spare()!;
     if (end.includes('restriction')) world.metadata.update('branches', parent.id, { restricted: 1 });
     else if (end.includes('deletion')) world.control.branches.remove(parent);
+    else if (end === 'its project') world.control.deletedProjects.delete(project.id);
     else if (end === 'a stop') await world.control.close();
     else {
       world.die();

@@ -188,7 +188,9 @@ export class SpareBranches implements Spares {
     if (this.#isClosed || context.config.hasStandbys === true || context.disk?.level === 'exhausted') return false;
     if (isCopy || !point.isHead || point.cut !== undefined || options.firstPassword === undefined) return false;
     if (options.protected === true || options.restricted === true || options.disjoint_sequences === true) return false;
-    if (endpointOptions.length !== 1 || endpointOptions[0]!.type === 'read_only') return false;
+    const [endpoint, other] = endpointOptions;
+    if (endpoint === undefined || other !== undefined || endpoint.type === 'read_only' || endpoint.disabled)
+      return false;
     const parent = branches.find(asked.id);
     const isUnchanged = parent?.timeline_id === point.branch.timeline_id && parent.restricted === 0;
     return isUnchanged && catalog.isRead(parent) && catalog.storesPasswords(project.id);

@@ -113,6 +113,7 @@ export class DeletedProjects {
     return metadata.transaction(() => {
       const unready = this.#parts.branches
         .kept(projectId)
+        .filter((branch) => branch.holder !== 'spare')
         .find((branch) => branch.deleted_at === null && branch.state !== 'ready' && branch.follow_method === null);
       if (unready !== undefined) {
         throw new StrataError('locked', `branch ${unready.name} of project ${projectId} is still being created`);
