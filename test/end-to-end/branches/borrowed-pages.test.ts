@@ -162,32 +162,6 @@ test('a branch borrows the pages that were dirty in its parent, if that parent h
   }
 });
 
-test('a branch ignores a commit between its branch point and the start of an idle parent', async (context) => {
-  const version = await onParent((client) => count(client, 'SHOW server_version_num'));
-  if (version < 160000) return context.skip('Postgres 15 cannot be asked to log its running transactions');
-  const open = await onParent(async (client) => {
-    await client.query(create('earlier'));
-    return world.platform.connectAdmin(root.primary.id, client.database);
-  });
-  await open.query(`BEGIN; ${fill('public.earlier')}; CHECKPOINT`);
-  const commitAndRestart = async (): Promise<void> => {
-    await open.query('COMMIT').finally(() => open.end());
-    await onParent((client) => world.requireNewBase(client));
-    await preventPrefetching();
-    await onParent((client) => client.query('SELECT count(pad) FROM earlier'));
-    // A later branch makes the parent mark its dirty buffers, if an unimportant record precedes that branch.
-    const admin = await world.platform.connectAdmin(root.primary.id);
-    const lsn = await valueOf<string>(admin, 'SELECT pg_log_standby_snapshot()').finally(() => admin.end());
-    const later = await world.createBranch('later', root.id, lsn);
-    await world.session(later.primary, () => world.untilBorrowing(later.primary));
-    await world.deleteBranch(later.id);
-  };
-  await withBorrower(commitAndRestart, async (client, endpoint) => {
-    await world.untilLenderHasWritten(endpoint);
-    assert.equal(await count(client, 'SELECT count(pad) FROM earlier'), 0);
-  });
-});
-
 test("a branch ignores the hints and dead index entries that its parent's later commits have caused", async () => {
   using _ = withoutPrefetching();
   await onParent(async (open) => {

@@ -55,8 +55,9 @@ void stamps_note_removal(const struct file_key *key);
 void stamps_mark_dirty_buffers(void);
 /*
  * Writes the marked pages that have not changed since `lsn`, with `lsn` as their stamp. `lsn` must be the end of a WAL
- * record, and not before this Postgres began. All transactions before `open_xid` must have ended there; 0 means unknown. One call covers part `part` of
- * `part_count`. Call in a backend, never together with `stamps_mark_dirty_buffers`, and end the session afterwards.
+ * record, and not before this Postgres began. All transactions before `open_xid` must have ended there; 0 means
+ * unknown. One call covers part `part` of `part_count`. Call in a backend, never together with
+ * `stamps_mark_dirty_buffers`, and end the session afterwards.
  */
 void stamps_write_marked_buffers(uint64_t lsn, uint32_t open_xid, uint32_t part, uint32_t part_count);
 /* Returns the earliest LSN for which the file may have the right version of the block. */

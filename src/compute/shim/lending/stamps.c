@@ -175,8 +175,8 @@ static uint64_t insert_lsn(void)
 
 /*
  * Returns true if all WAL records after the branch point are unimportant ones, which change no page and end no
- * transaction. An idle Postgres writes such a record within 15 seconds, to list the running transactions. Postgres knows
- * only the records since its start.
+ * transaction. An idle Postgres writes such a record within 15 seconds, to list the running transactions. Postgres
+ * knows only the records since its start.
  */
 static bool is_idle(void)
 {
