@@ -44,4 +44,9 @@ export class ScriptText {
     this.bytes = Buffer.concat(parts);
     this.#text = undefined;
   }
+
+  /** Stops the source, such as a pg_dump that holds locks. Does not wait, because a read of it can still be pending. */
+  [Symbol.dispose](): void {
+    this.#chunks.return?.().catch(() => {});
+  }
 }

@@ -101,3 +101,20 @@ test('a restore rejects psql meta-commands that reach outside the database, and 
   }
   await assert.rejects(read('SELECT 1\n\\gexec\n'), /line 2 of the dump has the psql command \\gexec/);
 });
+
+test('the source is stopped when its reader gives up, or the script is rejected or quits', async () => {
+  for (const first of ['SELECT 1;', '\\! ls', '\\q']) {
+    const stopped = Promise.withResolvers<void>();
+    const endless = async function* (): AsyncGenerator<Buffer> {
+      try {
+        for (;;) yield Buffer.from(`${first}\n`.padEnd(1 << 16));
+      } finally {
+        stopped.resolve();
+      }
+    };
+    const items = readScript(endless());
+    await items.next().catch(() => {});
+    await items.return(undefined);
+    await stopped.promise;
+  }
+});

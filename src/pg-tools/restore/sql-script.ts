@@ -36,7 +36,8 @@ const LEADING_COMMENTS = /^(?:\s|--[^\n]*|\/\*[^]*?\*\/)*/;
 const BEGINNING_MAX = 120_000;
 
 export async function* readScript(chunks: AsyncIterable<Buffer>): AsyncGenerator<RestoreItem> {
-  const reader = new ScriptReader(chunks);
+  using script = new ScriptText(chunks);
+  const reader = new ScriptReader(script);
   for (let item = await reader.next(); item !== undefined; item = await reader.next()) yield item;
   reader.assertComplete();
 }
@@ -60,8 +61,8 @@ class ScriptReader {
   #isLineStart = true;
   #hasPaddedMark = false;
 
-  constructor(chunks: AsyncIterable<Buffer>) {
-    this.#script = new ScriptText(chunks);
+  constructor(script: ScriptText) {
+    this.#script = script;
   }
 
   assertComplete(): void {
