@@ -12,7 +12,7 @@ type Row = readonly string[];
 const ROOT = join(import.meta.dirname, '../..');
 const BLOCK = /(<!-- results:(\w+) -->\n)[^]*?(<!-- end -->)/g;
 const { agents, branches, cluster, coldScan, commitCosts, commits, leases, merge, reads, wake } = RESULTS;
-const { cloudDisk, heavyWrites } = RESULTS;
+const { clones, cloudDisk, heavyWrites } = RESULTS;
 
 const oneSafekeeper = range(commits.rows['1 client'], commits.rows['8 clients'], commits.rows['32 clients']);
 const threeSafekeepers = range(commits.rows['Three safekeepers, 8 clients, socket']);
@@ -29,9 +29,12 @@ const limited = range(
 );
 const warmWake = range(wake.rows['Wake with the cache']);
 const coldWake = range(wake.rows['Wake without the cache']);
+const laterBranch = range(clones.rows['From the request to the first write']);
+const firstBranch = range(clones.rows['The same, the first time']);
+const agentSteps = range(...Object.values(agents.rows));
+const shortTests = range(leases.rows['Tests per second, 4 workers, 10 MB']);
 
 const RATES: readonly Bar[] = [
-  ['Agent steps, against template databases', range(...Object.values(agents.rows))],
   ['Heavy writes on a limited disk', limited],
   ['Commits, one safekeeper', oneSafekeeper],
   ['Warm reads', range(...Object.values(reads.rows))],
@@ -40,15 +43,17 @@ const RATES: readonly Bar[] = [
   ['Commits, three safekeepers', threeSafekeepers],
   ['The same with 1 ms flushes', range(commitCosts.rows['The same, three safekeepers'])],
   ['Reads after heavy writes', range(heavyWrites.rows['Rate of point reads, join'])],
-  ['Short tests, against template databases', range(leases.rows['Tests per second, 4 workers, 10 MB'])],
+  ['Short tests, against clones', shortTests],
   ['Heavy writes', heavy],
+  ['Agent steps, against clones', agentSteps],
   ['Cold scan, against the OS cache', range(...Object.values(coldScan.rows))],
 ];
 const TIMES: readonly Bar[] = [
-  ['New 1 GB database, against a template', range(leases.rows['Without a pool, 1 GB'])],
+  ['Branch of a series, against a clone', laterBranch],
+  ['First branch, against a clone', firstBranch],
   ['Wake with the cache, against a start', warmWake],
   ['Wake without the cache', coldWake],
-  ['New 10 MB database, against a template', range(leases.rows['Without a pool, 10 MB'])],
+  ['New 10 MB test database, against a clone', range(leases.rows['Without a pool, 10 MB'])],
   ['p99 latency of heavy writes', range(heavyWrites.rows['Their p99 latency'])],
   ['Merge, against one statement', range(...Object.values(merge.rows))],
 ];
@@ -58,6 +63,10 @@ const README: Table = {
   columns: ['Measurement', 'Result'],
   rows: {
     'Create a branch on an idle platform': branches.rows['Create a branch, idle platform, 1,000 present'],
+    "Time to a new branch's first write, against a clone in Postgres 18": [
+      `${laterBranch} × in a series; ${firstBranch} × for the first`,
+    ],
+    "Rate of short tests, and of agents' steps, against clones": [`${shortTests}, and ${agentSteps} ×`],
     'Wake to the first row, with and without the cache': [`${warmWake} and ${coldWake} × the start of plain Postgres`],
     'Commits on small data, one and three safekeepers': [`${oneSafekeeper}, and ${threeSafekeepers} × plain Postgres`],
     'Heavy writes on 2 GB, against a Postgres sized for the machine': [`${heavy} ×; vacuum ${vacuum} ×`],

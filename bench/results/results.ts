@@ -211,25 +211,42 @@ export const RESULTS = {
     },
   },
   hardBranches: {
-    commands: [`${BUILT} ${BENCH} many-tables,busy-parent`],
+    commands: [`${BUILT} ${BENCH} many-tables`],
     release: '0.16.0',
     columns: RESULT,
     rows: {
       'Wake, 20,000 tables against 20': ['275 ms (2.2 ×); without the cache 505 ms (2.9 ×)'],
       'New branch, the same': ['453 ms (1.2 ×); after a suspend 734 ms (2.8 ×)'],
-      'Branch and scan of 450 MB, parent under pgbench': ["9.2 s, maximum 25; 10 × the parent's own scan"],
-      'Disk growth after five such branches': ['527 MB, of which 409 MB is the newest shared cache'],
+    },
+  },
+  busyParent: {
+    commands: [`${BUILT} ${BENCH} busy-parent`],
+    release: '0.20.0',
+    columns: RESULT,
+    rows: {
+      'Branch and scan of 450 MB, parent under pgbench': ["1.9 s; 1.95 × the parent's own scan"],
+      'Disk growth after five such branches': ['135 MB, for 98 MB of WAL'],
+    },
+  },
+  clones: {
+    commands: [`${BUILT} ${BENCH} clones`],
+    release: '0.20.0',
+    columns: ['15 MB; 1 GB', 'Clone (ms)', 'Strata (ms)', 'Ratio'],
+    rows: {
+      'From the request to the first write': ['88; 107', '46; 46', '0.53; 0.43'],
+      'The same, the first time': ['237; 388', '351; 303', '1.48; 0.78'],
+      Deletion: ['21; 22', '12; 12', '0.56; 0.54'],
+      'CPU time of both': ['60; 82', '451; 444', '7.5; 5.4'],
     },
   },
   agents: {
-    commands: [`${BENCH} agents`],
-    columns: ['Workers × steps, on 498 MB', 'Steps/s', 'Peak memory, disk', 'Ratio'],
+    commands: [`${BUILT} ${QUICK} agents`],
+    release: '0.20.0',
+    columns: ['Workers × steps, on 58 MB', 'Clones (steps/s)', 'Strata (steps/s)', 'Peak memory, disk', 'Ratio'],
     rows: {
-      '10 × 100': ['2.3', '3.4, 4.5 GB', '3.2'],
-      '1,000 sibling branches': ['2.5', '3.8, 4.3 GB', '3.8'],
-    },
-    details: {
-      '5 × 20': ['2.1', '2.5, 1.8 GB', '3.4'],
+      '10 × 5': ['12.5', '4.6', '1,291, 172 MB', '0.37'],
+      '50 sibling branches': ['12.1', '5.6', '1,557, 109 MB', '0.46'],
+      '5 × 1': ['14.1', '4.1', '514, 18 MB', '0.29'],
     },
   },
   // BranchBench (https://arxiv.org/abs/2604.17180) ran with its harness (https://github.com/ElaineAng/db-fork) at
@@ -253,12 +270,13 @@ export const RESULTS = {
   },
   leases: {
     commands: [`${BUILT} STRATA_BENCH_GB=1 ${QUICK} leases`],
+    release: '0.20.0',
     columns: RATIO,
     rows: {
       'New database from a pool, 10 MB': ['', '21 ms', ''],
-      'Without a pool, 10 MB': ['43 ms', '84 ms', '1.95'],
-      'Without a pool, 1 GB': ['1,785 ms', '140 ms', '0.08'],
-      'Tests per second, 4 workers, 10 MB': ['27.9', '11.5', '0.41'],
+      'Without a pool, 10 MB': ['41 ms', '74 ms', '1.82'],
+      'Without a pool, 1 GB': ['61 ms', '69 ms', '1.13'],
+      'Tests per second, 4 workers, 10 MB': ['21.8', '13.5', '0.62'],
     },
   },
   overload: {
