@@ -64,7 +64,7 @@ const README: Table = {
   rows: {
     'Create a branch on an idle platform': branches.rows['Create a branch, idle platform, 1,000 present'],
     "Time to a new branch's first write, against a clone in Postgres 18": [
-      `${laterBranch} × in a series; ${firstBranch} × for the first`,
+      `${laterBranch} × in a series of branches; otherwise slower than a clone`,
     ],
     "Rate of short tests, and of agents' steps, against clones": [`${shortTests}, and ${agentSteps} ×`],
     'Wake to the first row, with and without the cache': [`${warmWake} and ${coldWake} × the start of plain Postgres`],
